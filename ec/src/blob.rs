@@ -96,7 +96,7 @@ pub struct Blob {
 
 impl Blob {
     /// The length of all stripes but the last.
-    pub fn stripe_bytes(&self) -> u64 {
+    pub(crate) fn stripe_bytes(&self) -> u64 {
         u64::from(self.data) * u64::from(self.chunk_bytes)
     }
 

@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 use reed_solomon_simd::{ReedSolomonDecoder, ReedSolomonEncoder};
 
 /// The length of each chunk of a stripe.
-pub fn chunk_bytes(data: u8, stripe_bytes: usize) -> usize {
+pub(crate) fn chunk_bytes(data: u8, stripe_bytes: usize) -> usize {
     stripe_bytes.div_ceil(data.into()).next_multiple_of(2)
 }
 

@@ -17,7 +17,7 @@ use crate::{Geometry, Holder, LogName, StreamId};
 /// The version of a layout without named logs.
 pub const FORMAT_VERSION: u32 = 1;
 /// That of a layout with some. A release that does not know them refuses it, and so cannot drop their names.
-pub const NAMED_FORMAT_VERSION: u32 = 2;
+pub(crate) const NAMED_FORMAT_VERSION: u32 = 2;
 /// That of a layout with a [`ClosedLog`], whose records a release that does not know them would drop.
 const CLOSED_LOGS_FORMAT_VERSION: u32 = 3;
 

@@ -30,6 +30,6 @@ pub use resource::Resource;
 pub use route::{Question, Routes};
 pub use server::ServerConfig;
 pub use table::{LoadedTable, TableAnswer};
-pub use token::{Token, token_answer, token_form};
+pub use token::{token_answer, token_form};
 
 pub type Properties = std::collections::BTreeMap<String, String>;

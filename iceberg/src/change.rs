@@ -28,9 +28,10 @@ use crate::manifest::{File, FileKey, Manifest};
 use crate::metadata::{Reference, TableMetadata};
 use crate::state::TableState;
 
-pub use commit::{Commit, Shown, commits};
+pub use commit::Commit;
+pub(crate) use commit::commits;
 pub use gap::commits_across_gaps;
-pub use lineage::Lineage;
+pub(crate) use lineage::Lineage;
 #[cfg(test)]
 pub(crate) use model::supplied;
 pub use reuse::{

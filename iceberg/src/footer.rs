@@ -15,7 +15,6 @@ mod thrift;
 
 use nilas_base::ByteRange;
 
-pub use decode::CHUNKS_MAX;
 pub use error::FooterError;
 pub use name_mapping::NameMapping;
 #[cfg(test)]
@@ -24,7 +23,7 @@ pub(crate) use tests::write_file;
 /// Size of the first read from the end of a file. Most footers are smaller.
 pub const WINDOW_BYTES: u64 = 64 << 10;
 /// The largest footer that is read, its last eight bytes included.
-pub const FOOTER_BYTES_MAX: u64 = 64 << 20;
+pub(crate) const FOOTER_BYTES_MAX: u64 = 64 << 20;
 
 /// The metadata's length and the magic.
 const TRAILER_BYTES: u64 = 8;

@@ -25,20 +25,20 @@ mod walk;
 
 pub use edit::{FieldName, Record};
 pub use encode::{AvroWriter, Encoder};
-pub use file::{Content, File, FileKey, FilePath, FileStatus, Format, Manifest, Vector};
-pub use list::{ManifestContent, ManifestFile, ManifestList};
-pub use partition::{Partition, PartitionValue};
+pub(crate) use file::FileKey;
+pub use file::{Content, File, FilePath, FileStatus, Format, Manifest};
+pub use list::{ManifestFile, ManifestList};
 pub use records::{Field, Value, read_records};
 
 /// Limit on a file's header, which holds the schemas as text and the partition spec.
-pub const HEADER_BYTES_MAX: usize = 16 << 20;
+pub(crate) const HEADER_BYTES_MAX: usize = 16 << 20;
 /// Limit on one decompressed block. Writers close a block after a few KiB.
-pub const BLOCK_BYTES_MAX: usize = 128 << 20;
+pub(crate) const BLOCK_BYTES_MAX: usize = 128 << 20;
 /// Limit on one decompressed manifest or manifest list. Writers aim at 8 MiB before compression.
 pub const INFLATED_BYTES_MAX: usize = 512 << 20;
 /// Limit on the entries of one manifest.
-pub const ENTRIES_MAX: usize = 4 << 20;
+pub(crate) const ENTRIES_MAX: usize = 4 << 20;
 /// Limit on the manifests of one snapshot.
 pub const MANIFESTS_MAX: usize = 1 << 18;
 /// Object stores allow keys of 1024 bytes.
-pub const PATH_BYTES_MAX: usize = 16 << 10;
+pub(crate) const PATH_BYTES_MAX: usize = 16 << 10;

@@ -24,9 +24,10 @@ use std::sync::Arc;
 use nilas_base::ByteRange;
 
 pub use builder::MapperBuilder;
-pub use fact::{FileFact, FileFormat, FileKind, ListedFile, PartitionNumber, Sums, TableNumber};
+pub use fact::{FileFact, FileFormat, FileKind, ListedFile, TableNumber};
+pub(crate) use fact::{PartitionNumber, Sums};
 pub use footer_cache::FooterCache;
-pub use packed::{Overlap, Overlaps};
+pub(crate) use packed::Overlaps;
 pub use path_hash::{PathHash, SECRET_BYTES};
 
 use file_table::FileTable;
@@ -97,7 +98,8 @@ impl Mapper {
         self.files.entries().len()
     }
 
-    pub fn footer_count(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn footer_count(&self) -> usize {
         self.footers.len()
     }
 

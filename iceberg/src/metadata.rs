@@ -19,21 +19,20 @@ use std::time::Duration;
 use crate::fault::{Fault, Faults};
 use crate::footer::NameMapping;
 
-pub use field::{Field, PartitionField, PartitionSpec};
-pub use snapshot::{
-    MetadataLogEntry, Operation, Reference, ReferenceKind, Snapshot, StatisticsFile, Summary,
-};
+pub(crate) use field::{Field, PartitionField, PartitionSpec};
+pub(crate) use snapshot::{MetadataLogEntry, Reference, ReferenceKind, Summary};
+pub use snapshot::{Operation, Snapshot, StatisticsFile};
 
 /// Limit on a decompressed metadata.json. Documents of 100 MiB occur in practice.
-pub const METADATA_BYTES_MAX: u64 = 256 << 20;
+pub(crate) const METADATA_BYTES_MAX: u64 = 256 << 20;
 /// Limit on the elements of one list in the document.
-pub const ELEMENTS_MAX: usize = 1 << 20;
+pub(crate) const ELEMENTS_MAX: usize = 1 << 20;
 /// Limit on one element, such as a schema or a snapshot.
 pub const ELEMENT_BYTES_MAX: usize = 4 << 20;
 /// Limit on the names and types of all columns together.
-pub const FIELD_TEXT_BYTES_MAX: usize = 64 << 20;
+pub(crate) const FIELD_TEXT_BYTES_MAX: usize = 64 << 20;
 /// The latest format that is read.
-pub const FORMAT_VERSION_MAX: u32 = 3;
+pub(crate) const FORMAT_VERSION_MAX: u32 = 3;
 
 /// Iceberg's default of `history.expire.max-snapshot-age-ms`: five days.
 const SNAPSHOT_AGE_MAX_DEFAULT: Duration = Duration::from_secs(5 * 24 * 3600);
@@ -81,7 +80,7 @@ pub struct TableMetadata {
 }
 
 /// The table properties that affect the cache.
-pub const PROPERTIES_USED: &[&str] = &[
+pub(crate) const PROPERTIES_USED: &[&str] = &[
     "history.expire.max-snapshot-age-ms",
     "schema.name-mapping.default",
     "write.data.path",

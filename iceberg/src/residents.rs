@@ -21,7 +21,7 @@ use crate::metadata::{Snapshot, StatisticsFile};
 use crate::state::{TableState, Tier};
 
 /// The end of a file that usually contains its footer. Readers request this much or less.
-pub const FOOTER_WINDOW_BYTES: u64 = 64 << 10;
+pub(crate) const FOOTER_WINDOW_BYTES: u64 = 64 << 10;
 
 /// An object, or a part of one, that should stay cached.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,7 +99,8 @@ impl Part {
 }
 
 /// Collects all residents of a table. [`visit`] does the same without storing them.
-pub fn residents<'a>(state: &'a TableState, change: Option<&Change>) -> Vec<Resident<'a>> {
+#[cfg(test)]
+pub(crate) fn residents<'a>(state: &'a TableState, change: Option<&Change>) -> Vec<Resident<'a>> {
     let mut residents = Vec::new();
     let _ = visit(state, change, &[], |resident| {
         residents.push(resident);

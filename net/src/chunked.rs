@@ -5,9 +5,9 @@ use crate::percent::hex_digit;
 use crate::{Code, S3Error};
 
 /// Includes the chunk extensions.
-pub const CHUNK_LINE_BYTES_MAX: usize = 1024;
+pub(crate) const CHUNK_LINE_BYTES_MAX: usize = 1024;
 /// Limit on all trailer fields together.
-pub const TRAILER_BYTES_MAX: usize = 4 * 1024;
+pub(crate) const TRAILER_BYTES_MAX: usize = 4 * 1024;
 /// Limit on the hexadecimal digits of a chunk size.
 const SIZE_DIGITS_MAX: usize = 15;
 

@@ -77,7 +77,7 @@ pub fn put_element<S: Sink + ?Sized>(sink: &mut S, name: &str, text: &str) {
 }
 
 /// Writes text escaped for XML 1.0. Characters that XML cannot represent become U+FFFD.
-pub fn put_escaped<S: Sink + ?Sized>(sink: &mut S, text: &str) {
+pub(crate) fn put_escaped<S: Sink + ?Sized>(sink: &mut S, text: &str) {
     let mut plain_from = 0;
     for (at, character) in text.char_indices() {
         let escape: &[u8] = match character {
@@ -101,7 +101,6 @@ pub fn put_escaped<S: Sink + ?Sized>(sink: &mut S, text: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Counted;
 
     #[test]
     fn an_error_is_the_xml_that_s3_sends() {
@@ -114,9 +113,6 @@ mod tests {
              <Message>The specified key does not exist.</Message><Key>a&amp;b</Key>\
              <Resource>/bucket/a&amp;b</Resource><RequestId>R1</RequestId></Error>"
         );
-        let mut counted = Counted::default();
-        error.write_xml("/bucket/a&b", "R1", &mut counted);
-        assert_eq!(counted.0, xml.len() as u64);
         assert_eq!(error.status(), 404);
     }
 

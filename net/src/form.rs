@@ -13,11 +13,13 @@ mod proof;
 mod rewrite;
 mod verdict;
 
-pub use file::{AFTER_FILE_BYTES_MAX, FileError, FormFile};
-pub use parse::{BOUNDARY_BYTES_MAX, FIELDS_MAX, FORM_HEAD_BYTES_MAX, boundary, parse_form};
-pub use policy::{CONDITIONS_MAX, Condition, LengthRange, POLICY_BYTES_MAX, Policy, PolicyError};
+pub use file::{FileError, FormFile};
+pub(crate) use parse::FIELDS_MAX;
+pub use parse::{FORM_HEAD_BYTES_MAX, boundary, parse_form};
+pub(crate) use policy::{Condition, PolicyError};
+pub use policy::{LengthRange, POLICY_BYTES_MAX, Policy};
 pub use proof::FormProof;
-pub use rewrite::{FormRewrite, POLICY_LIFETIME};
+pub use rewrite::FormRewrite;
 
 /// The fields of a form, in order, and where its file begins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

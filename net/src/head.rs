@@ -10,7 +10,7 @@ mod parse;
 #[cfg(test)]
 mod tests;
 
-pub use error::HeadError;
+pub(crate) use error::HeadError;
 pub(crate) use known::{Known, ORDERED_FIELDS_MAX};
 pub use parse::parse_head;
 
@@ -18,15 +18,15 @@ use crate::ascii::same_name;
 use known::KnownFields;
 
 /// Enough for a fully escaped key of 1,024 bytes and a presigned query with a long session token.
-pub const REQUEST_LINE_BYTES_MAX: usize = 8 * 1024;
+pub(crate) const REQUEST_LINE_BYTES_MAX: usize = 8 * 1024;
 /// S3's limit on all header names and values together.
 pub const HEADER_BYTES_MAX: usize = 8 * 1024;
 /// S3's limit on user metadata: names (without `x-amz-meta-`) and values together.
-pub const USER_METADATA_BYTES_MAX: usize = 2 * 1024;
+pub(crate) const USER_METADATA_BYTES_MAX: usize = 2 * 1024;
 pub const HEADERS_MAX: usize = 100;
 /// The request line and header limits, plus separators. Offsets into a head fit in 16 bits.
 pub const HEAD_BYTES_MAX: usize = 17 * 1024;
-pub const METHOD_BYTES_MAX: usize = 32;
+pub(crate) const METHOD_BYTES_MAX: usize = 32;
 
 /// The result of parsing the bytes received so far.
 #[derive(Debug)]

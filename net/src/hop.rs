@@ -2,7 +2,7 @@
 //! framing. Other headers pass between client and origin unchanged.
 
 /// Hop-by-hop headers (RFC 9110 §7.6.1), and headers that each sender sets for itself.
-pub const HOP_BY_HOP: [&str; 9] = [
+pub(crate) const HOP_BY_HOP: [&str; 9] = [
     "connection",
     "keep-alive",
     "proxy-authenticate",
@@ -15,7 +15,7 @@ pub const HOP_BY_HOP: [&str; 9] = [
 ];
 
 /// Client authentication headers. A relayed request carries the origin's credential instead.
-pub const CLIENT_AUTH: [&str; 5] = [
+pub(crate) const CLIENT_AUTH: [&str; 5] = [
     "authorization",
     "x-amz-date",
     "x-amz-content-sha256",
@@ -24,7 +24,7 @@ pub const CLIENT_AUTH: [&str; 5] = [
 ];
 
 /// The framing headers of `aws-chunked` bodies. They are regenerated when the body is re-encoded.
-pub const BODY_FRAMING: [&str; 2] = ["x-amz-decoded-content-length", "x-amz-trailer"];
+pub(crate) const BODY_FRAMING: [&str; 2] = ["x-amz-decoded-content-length", "x-amz-trailer"];
 
 /// Whether the header is hop-by-hop regardless of the `Connection` header.
 pub fn is_hop_by_hop(name: &str) -> bool {

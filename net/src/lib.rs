@@ -38,4 +38,4 @@ pub mod tls;
 mod sink;
 
 pub use error::{Code, S3Error};
-pub use sink::{Counted, Sink};
+pub use sink::Sink;

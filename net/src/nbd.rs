@@ -8,10 +8,10 @@ mod negotiation;
 mod tests;
 mod transmission;
 
-pub use negotiation::{GREETING, Negotiation, OPTION_BYTES_MAX, Refusal, Step};
-pub use transmission::{
-    Command, Errno, Extent, Failure, PAYLOAD_BYTES_MAX, REQUEST_BYTES, Request, Terms,
-};
+pub(crate) use negotiation::OPTION_BYTES_MAX;
+pub use negotiation::{GREETING, Negotiation, Refusal, Step};
+pub(crate) use transmission::REQUEST_BYTES;
+pub use transmission::{Command, Errno, Extent, Failure, PAYLOAD_BYTES_MAX, Request, Terms};
 
 /// What a client needs to know about an export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

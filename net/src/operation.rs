@@ -117,7 +117,7 @@ operations! {
 impl Operation {
     /// Whether `x-amz-checksum-*` headers describe the request body. In CompleteMultipartUpload
     /// they describe the object.
-    pub fn checksum_is_of_body(self) -> bool {
+    pub(crate) fn checksum_is_of_body(self) -> bool {
         self != Operation::CompleteMultipartUpload
     }
 }

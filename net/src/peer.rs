@@ -11,17 +11,17 @@ mod tests;
 
 pub use control::{Control, Event, Hint, LayoutUse, Progress, PurgeTarget, Scope};
 pub use frame::{
-    DecodeError, FRAME_BYTES_MAX, Frame, FrameDecoder, HEADER_BYTES, OPAQUE_BYTES_MAX,
-    PAYLOAD_BYTES_MAX, PREAMBLE, data_header, opaque_header,
+    DecodeError, FRAME_BYTES_MAX, Frame, FrameDecoder, HEADER_BYTES, PAYLOAD_BYTES_MAX, PREAMBLE,
+    data_header, opaque_header,
 };
 pub use handshake::{Handshake, Hello, Member, MemberState, NAME_BYTES_MAX, Purpose, Rejection};
 pub use read::{
-    Body, Credential, Description, Fill, Identity, Lifetime, Open, OpenRange, Operation, OriginKey,
-    Request, Response, Span,
+    Body, Credential, Description, Fill, Identity, Lifetime, Open, Operation, OriginKey, Request,
+    Response, Span,
 };
 
 /// The protocol's version. Any change to a message needs a new one, because rkyv layouts are not extensible.
-pub const VERSION: u16 = 2;
+pub(crate) const VERSION: u16 = 2;
 
 /// Everything that is sent except object bytes.
 #[derive(Clone, Debug, PartialEq, Eq, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]

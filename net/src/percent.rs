@@ -154,7 +154,7 @@ pub(crate) fn decode_pieces(
 }
 
 /// Whether decoding would change nothing.
-pub fn is_plain(raw: &[u8], plus: Plus) -> bool {
+pub(crate) fn is_plain(raw: &[u8], plus: Plus) -> bool {
     first_escape(raw, plus).is_none()
 }
 

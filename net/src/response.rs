@@ -53,14 +53,6 @@ impl<'s, S: Sink + ?Sized> ResponseHead<'s, S> {
         self
     }
 
-    /// Writes a header, if there is a value.
-    pub fn header_if(self, name: &str, value: Option<&[u8]>) -> Self {
-        match value {
-            Some(value) => self.header(name, value),
-            None => self,
-        }
-    }
-
     /// Writes a header whose value is a number.
     #[inline]
     pub fn number(self, name: &str, value: u64) -> Self {
@@ -84,14 +76,6 @@ impl<'s, S: Sink + ?Sized> ResponseHead<'s, S> {
         self.sink.put(b"-");
         put_decimal(self.sink, range.end - 1);
         self.sink.put(b"/");
-        put_decimal(self.sink, length);
-        self.sink.put(b"\r\n");
-        self
-    }
-
-    /// `Content-Range` of a 416.
-    pub fn unsatisfied_range(self, length: u64) -> Self {
-        self.sink.put(b"Content-Range: bytes */");
         put_decimal(self.sink, length);
         self.sink.put(b"\r\n");
         self
@@ -127,7 +111,7 @@ fn put_sanitised_value<S: Sink + ?Sized>(sink: &mut S, value: &[u8]) {
 }
 
 /// The reason phrase of a status, or an empty string if the status is unknown.
-pub fn reason(status: u16) -> &'static str {
+pub(crate) fn reason(status: u16) -> &'static str {
     match status {
         100 => "Continue",
         200 => "OK",
@@ -177,7 +161,6 @@ mod tests {
             .number("Content-Length", 10)
             .content_range(ByteRange::new(5, 15), 100)
             .date("Last-Modified", UnixSeconds(784_111_777))
-            .header_if("x-amz-version-id", None)
             .header("ETag", b"\"a\"")
             .finish();
         assert_eq!(
@@ -185,13 +168,6 @@ mod tests {
             "HTTP/1.1 206 Partial Content\r\nContent-Length: 10\r\nContent-Range: bytes 5-14/100\r\n\
              Last-Modified: Sun, 06 Nov 1994 08:49:37 GMT\r\nETag: \"a\"\r\n\r\n"
         );
-    }
-
-    #[test]
-    fn an_unsatisfiable_range_names_the_length() {
-        let mut head = Vec::new();
-        ResponseHead::new(&mut head, 416).unsatisfied_range(0).finish();
-        assert_eq!(head, b"HTTP/1.1 416 Range Not Satisfiable\r\nContent-Range: bytes */0\r\n\r\n");
     }
 
     #[test]

@@ -23,18 +23,19 @@ use std::borrow::Cow;
 
 pub use chain::ChunkChain;
 pub use claim::{claimed_access_key, has_odd_lifetime};
-pub use key::{form_credential, form_signature, is_form_credential};
+pub(crate) use key::is_form_credential;
+pub use key::{form_credential, form_signature};
 pub use signer::{Signed, SigningIdentity, ToSign, presign, sign};
 pub use verifier::{Verifier, claimed_payload};
 
 /// The allowed difference between a request's time and this node's clock.
-pub const SKEW_SECONDS_MAX: u64 = 15 * 60;
+pub(crate) const SKEW_SECONDS_MAX: u64 = 15 * 60;
 /// The longest lifetime of a presigned URL.
-pub const PRESIGN_SECONDS_MAX: u64 = 7 * 24 * 3600;
+pub(crate) const PRESIGN_SECONDS_MAX: u64 = 7 * 24 * 3600;
 /// Limit on the names in a `SignedHeaders` list.
-pub const SIGNED_HEADERS_MAX: usize = crate::head::HEADERS_MAX;
+pub(crate) const SIGNED_HEADERS_MAX: usize = crate::head::HEADERS_MAX;
 /// Capacity of the signing key cache, which has one key for each access key, day and region in use.
-pub const SIGNING_KEYS_MAX: usize = 1024;
+pub(crate) const SIGNING_KEYS_MAX: usize = 1024;
 
 pub const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const TERMINATOR: &str = "aws4_request";

@@ -1,4 +1,4 @@
-//! The destination of encoded output: a vector, a fixed send buffer or a byte counter. Encoders do
+//! The destination of encoded output: a vector or a fixed send buffer. Encoders do
 //! not allocate themselves, and each sink decides what to do when it is full.
 
 /// An append-only destination for bytes.
@@ -15,16 +15,6 @@ impl Sink for Vec<u8> {
 impl<S: Sink + ?Sized> Sink for &mut S {
     fn put(&mut self, bytes: &[u8]) {
         (**self).put(bytes);
-    }
-}
-
-/// Counts bytes instead of storing them, to find a body's length before its head is sent.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counted(pub u64);
-
-impl Sink for Counted {
-    fn put(&mut self, bytes: &[u8]) {
-        self.0 += bytes.len() as u64;
     }
 }
 

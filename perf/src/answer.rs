@@ -4,13 +4,13 @@
 use crate::error::{Error, Result};
 
 /// A longer head is refused.
-pub const HEAD_BYTES_MAX: usize = 16 << 10;
+pub(crate) const HEAD_BYTES_MAX: usize = 16 << 10;
 /// More headers are refused.
 pub(crate) const HEADERS_MAX: usize = 64;
 
 /// What the load generator reads from a head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AnswerHead {
+pub(crate) struct AnswerHead {
     /// Status code.
     pub status: u16,
     /// Bytes of the head, its blank line included.
@@ -20,7 +20,7 @@ pub struct AnswerHead {
 }
 
 /// Parses the head at the start of `received`; `None` when more must arrive first.
-pub fn parse_answer_head(received: &[u8]) -> Result<Option<AnswerHead>> {
+pub(crate) fn parse_answer_head(received: &[u8]) -> Result<Option<AnswerHead>> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut response = httparse::Response::new(&mut headers);
     let Some(head_bytes) = parse_head(&mut response, received)? else { return Ok(None) };

@@ -97,7 +97,7 @@ struct Bars<'a> {
 }
 
 /// Measures the chosen groups. One that fails leaves a ratio without a value, and the rest go on.
-pub fn measure(options: &BarsOptions, keep: &Keep) -> Result<Run> {
+pub(crate) fn measure(options: &BarsOptions, keep: &Keep) -> Result<Run> {
     let node = NodeOptions { server_binary: Some(options.node.binary()?), ..options.node.clone() };
     let (cores, run) = (usable_cores()?.len(), Run::begin("bars", options));
     let mut bars = Bars { options, node, keep, data_path: None, cores, run };

@@ -25,7 +25,7 @@ pub struct BaselineOptions {
 }
 
 /// Runs the suite.
-pub fn measure(options: &BaselineOptions) -> Result<Run> {
+pub(crate) fn measure(options: &BaselineOptions) -> Result<Run> {
     let testbed = Testbed::new(&options.cases, options.rounds)?;
     let plan = options.node.plan(testbed.root(), 1)?;
     let mut run = Run::begin("baseline", options);

@@ -64,7 +64,7 @@ struct Suite {
 }
 
 /// Measures the chosen groups. One that fails leaves a ratio without a value, and the rest go on.
-pub fn measure(options: &ClusterOptions) -> Result<Run> {
+pub(crate) fn measure(options: &ClusterOptions) -> Result<Run> {
     let mut options = options.clone();
     options.node.server_binary = Some(options.node.binary()?);
     if options.quick {

@@ -18,14 +18,15 @@ use crate::error::Result;
 use crate::link::Link;
 use crate::time_row::{TimeOutcome, TimeRow};
 
-pub use origin::{sent_bytes, serve_origin};
+pub(crate) use origin::sent_bytes;
+pub use origin::serve_origin;
 
 use self::contest::Contest;
 use self::ground::Ground;
 use self::workload::Workload;
 
 /// The suite's name.
-pub const SUITE: &str = "cold-read";
+pub(crate) const SUITE: &str = "cold-read";
 const DIRECT: &str = "direct";
 const NILAS: &str = "nilas";
 const SLICE: &str = "nginx-slice";

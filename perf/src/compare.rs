@@ -74,7 +74,7 @@ pub struct CalibrateOptions {
 
 /// The result of a comparison that could be made.
 #[derive(Debug)]
-pub struct Compared {
+pub(crate) struct Compared {
     /// The table.
     pub text: String,
     /// What was measured for it, if anything.
@@ -84,7 +84,7 @@ pub struct Compared {
 }
 
 /// Compares A and B, whichever kind they are.
-pub fn compare(options: &CompareOptions) -> Result<Compared> {
+pub(crate) fn compare(options: &CompareOptions) -> Result<Compared> {
     let CompareOptions { a, b, tolerance, .. } = options;
     let kind =
         |path: &Path| ["json", "csv"].into_iter().find(|it| path.extension() == Some(it.as_ref()));
@@ -119,7 +119,7 @@ fn conclude(findings: &[Finding], run: Option<Run>) -> Compared {
 }
 
 /// Compares a binary with itself; fails unless 19 trials in 20 find no difference either way.
-pub fn calibrate(options: &CalibrateOptions) -> Result<Compared> {
+pub(crate) fn calibrate(options: &CalibrateOptions) -> Result<Compared> {
     let mut testbed = Testbed::new(&options.cases, options.rounds)?;
     testbed.announces_rounds = false;
     let plan = options.node.plan(testbed.root(), 1)?;

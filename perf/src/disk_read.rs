@@ -19,7 +19,8 @@ use crate::load::{Burst, BurstPlan, Pace, run_burst};
 use crate::processor::pin_to;
 use crate::statistic::{median, minimum, paired_ratio};
 
-pub use row::{DiskReadRow, disk_read_table, missed_aims};
+pub(crate) use row::DiskReadRow;
+pub use row::{disk_read_table, missed_aims};
 
 use fio::{Direction, FioJob};
 use ground::{Ground, Held};

@@ -14,7 +14,7 @@ const DIGITS: u8 = 3;
 /// A histogram of latencies.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 #[serde(try_from = "Buckets", into = "Buckets")]
-pub struct Latencies(Histogram<u64>);
+pub(crate) struct Latencies(Histogram<u64>);
 
 /// A histogram in a record: the occupied buckets, each upper bound as the step from the one before.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -61,34 +61,34 @@ impl<'a> std::iter::Sum<&'a Latencies> for Latencies {
 
 impl Latencies {
     /// No latency yet.
-    pub fn new() -> Latencies {
+    pub(crate) fn new() -> Latencies {
         let histogram = Histogram::new_with_bounds(1, LATENCY_NS_MAX, DIGITS);
         Latencies(histogram.expect("the bounds are constants in order"))
     }
 
     /// Counts one.
-    pub fn record(&mut self, latency: Duration) {
+    pub(crate) fn record(&mut self, latency: Duration) {
         let latency_ns = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
         self.0.saturating_record(latency_ns.max(1));
     }
 
     /// Counts all of `other`'s.
-    pub fn add(&mut self, other: &Latencies) {
+    pub(crate) fn add(&mut self, other: &Latencies) {
         self.0.add(&other.0).expect("both have the same bounds");
     }
 
     /// How many were counted.
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.0.len()
     }
 
     /// The occupied buckets in ascending order: upper bound in ns, and count.
-    pub fn buckets(&self) -> impl Iterator<Item = (u64, u64)> {
+    pub(crate) fn buckets(&self) -> impl Iterator<Item = (u64, u64)> {
         self.0.iter_recorded().map(|bucket| (bucket.value_iterated_to(), bucket.count_at_value()))
     }
 
     /// The latency that `share` (0 to 1) of the requests did not exceed, µs.
-    pub fn quantile_us(&self, share: f64) -> f64 {
+    pub(crate) fn quantile_us(&self, share: f64) -> f64 {
         self.0.value_at_quantile(share) as f64 / 1000.0
     }
 }

@@ -34,21 +34,21 @@ impl Link {
     /// Nothing between client and origin.
     pub const NONE: Link = Link { latency_ms: 0, connection_rate: None };
     /// The latency and per-connection rate of a cloud object store.
-    pub const OBJECT_STORE: Link =
+    pub(crate) const OBJECT_STORE: Link =
         Link { latency_ms: LATENCY_MS, connection_rate: Some(STORE_CONNECTION_RATE) };
 
     /// Those that suites measure over, by their place in a command's `--links`.
     ///
     /// # Errors
     /// Where there is none of a number.
-    pub fn measured(numbers: &[usize]) -> Result<Vec<Link>> {
+    pub(crate) fn measured(numbers: &[usize]) -> Result<Vec<Link>> {
         let link = |number: &usize| MEASURED.get(*number).copied();
         let links: Option<Vec<Link>> = numbers.iter().map(link).collect();
         links.ok_or_else(|| Error::Failed("no such link".to_owned()))
     }
 
     /// The names of those that suites measure over: without latency, with it, and with a rate as well.
-    pub fn measured_names() -> [String; 3] {
+    pub(crate) fn measured_names() -> [String; 3] {
         MEASURED.map(|link| link.name())
     }
 
@@ -61,12 +61,12 @@ impl Link {
     }
 
     /// When an answer that is asked for now may begin.
-    pub fn first_byte_at(&self, clock: &Clock) -> Monotonic {
+    pub(crate) fn first_byte_at(&self, clock: &Clock) -> Monotonic {
         clock.now().after(Duration::from_millis(self.latency_ms))
     }
 
     /// Waits until a connection that `began` then may have carried so many bytes.
-    pub fn pace(&self, clock: &Clock, began: Monotonic, bytes: u64) {
+    pub(crate) fn pace(&self, clock: &Clock, began: Monotonic, bytes: u64) {
         if let Some(rate) = self.connection_rate {
             let due_ns = u128::from(bytes) * 1_000_000_000 / u128::from(rate);
             pause_until(clock, began.after(Duration::from_nanos(due_ns as u64)));
@@ -75,7 +75,7 @@ impl Link {
 }
 
 /// Waits until then.
-pub fn pause_until(clock: &Clock, until: Monotonic) {
+pub(crate) fn pause_until(clock: &Clock, until: Monotonic) {
     loop {
         let rest = until.since(clock.now());
         if rest.is_zero() {

@@ -25,9 +25,9 @@ use crate::processor::{ProcessorTime, pin_to};
 use crate::request::Target;
 use crate::tls::TlsPeer;
 
-pub use multipart::Upload;
-pub use schedule::Pace;
-pub use tally::{Operation, Tally};
+pub(crate) use multipart::Upload;
+pub(crate) use schedule::Pace;
+pub(crate) use tally::{Operation, Tally};
 
 use client::Client;
 use schedule::{Limit, Share};
@@ -99,7 +99,7 @@ impl Stream {
     }
 
     /// The same, of `targets` in a cycle.
-    pub fn of_targets(to: impl Into<Destination>, targets: &[Target]) -> Stream {
+    pub(crate) fn of_targets(to: impl Into<Destination>, targets: &[Target]) -> Stream {
         let targets = targets.to_vec();
         Stream::new(to.into(), move || {
             let job = |target: &Target| Job::Request(Operation::Get, Rc::new(target.clone()));
@@ -109,7 +109,7 @@ impl Stream {
     }
 
     /// Runs `count` jobs on the calling thread and compares every byte.
-    pub fn run_each(self, count: u64) -> Result<()> {
+    pub(crate) fn run_each(self, count: u64) -> Result<()> {
         self.run_count(count).map(drop)
     }
 
@@ -128,7 +128,7 @@ impl Stream {
 
 /// How long and where a load runs.
 #[derive(Clone, Debug)]
-pub struct Phases {
+pub(crate) struct Phases {
     /// The phase that is not recorded.
     pub warm_up: Duration,
     /// The phase that is.
@@ -141,7 +141,7 @@ pub struct Phases {
 
 /// The measured phase of a load.
 #[derive(Debug)]
-pub struct Measured<T> {
+pub(crate) struct Measured<T> {
     /// One for each stream.
     pub tallies: Vec<Tally>,
     /// CPU time of the busiest load thread, ns.
@@ -172,7 +172,7 @@ type Report = Result<(Vec<Tally>, u64)>;
 
 /// Runs the first of `streams` on all threads. The others are background traffic on the first
 /// thread: they go on through both phases, and nothing waits for their last responses.
-pub fn run_load<T>(
+pub(crate) fn run_load<T>(
     streams: &[Stream],
     phases: &Phases,
     sample: &mut dyn FnMut() -> Result<T>,
@@ -300,7 +300,7 @@ fn with_reactor<T>(work: impl FnOnce(&Reactor) -> Result<T>) -> Result<T> {
 
 /// How a burst is driven.
 #[derive(Clone, Copy, Debug)]
-pub struct BurstPlan {
+pub(crate) struct BurstPlan {
     /// Connections, each with one request in flight.
     pub connections: usize,
     /// Time before the measured window.
@@ -313,7 +313,7 @@ pub struct BurstPlan {
 
 /// What a burst saw in its measured window.
 #[derive(Clone, Debug)]
-pub struct Burst {
+pub(crate) struct Burst {
     /// Answers received.
     pub requests: u64,
     /// The window's true length.
@@ -332,17 +332,17 @@ pub struct Burst {
 
 impl Burst {
     /// Processor time of the server for one request, µs.
-    pub fn server_us_per_request(&self) -> f64 {
+    pub(crate) fn server_us_per_request(&self) -> f64 {
         self.server_ns as f64 / 1000.0 / self.requests.max(1) as f64
     }
 
     /// Answers a second.
-    pub fn requests_per_second(&self) -> f64 {
+    pub(crate) fn requests_per_second(&self) -> f64 {
         self.requests as f64 / self.elapsed.as_secs_f64()
     }
 
     /// The share of the window in which the load's thread ran. Near 1 it was the bottleneck.
-    pub fn client_busy(&self) -> f64 {
+    pub(crate) fn client_busy(&self) -> f64 {
         self.client_ns as f64 / self.elapsed.as_nanos().max(1) as f64
     }
 }
@@ -353,7 +353,7 @@ pub fn fetch_each(to: impl Into<Destination>, targets: &[Target]) -> Result<()> 
 }
 
 /// Requests `targets` in a cycle; `server_time` returns the CPU time that the server has used.
-pub fn run_burst(
+pub(crate) fn run_burst(
     to: impl Into<Destination>,
     targets: &[Target],
     plan: &BurstPlan,

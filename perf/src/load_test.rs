@@ -103,7 +103,7 @@ struct RemoteOptions {
 }
 
 /// Runs the load.
-pub fn measure(options: &LoadOptions) -> Result<Run> {
+pub(crate) fn measure(options: &LoadOptions) -> Result<Run> {
     let workload = Workload::new(options.workload.clone())?;
     let remote = &options.remote;
     let Some(url) = &remote.endpoint else {

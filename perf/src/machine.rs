@@ -21,7 +21,7 @@ pub fn machine_facts(clock: &Clock) -> Vec<(String, String)> {
 }
 
 /// `NILAS_PERF_COMMIT`, or the commit of the tree that this was built from, marked if it has changes.
-pub fn commit() -> String {
+pub(crate) fn commit() -> String {
     let described = || {
         let mut git = std::process::Command::new("git");
         git.args(["describe", "--always", "--dirty", "--exclude=*", "--abbrev=12"]);
@@ -32,7 +32,7 @@ pub fn commit() -> String {
 }
 
 /// `2026-01-31T235959Z`: sorts by time, and may stand in a file's name.
-pub fn utc_text(wall: UnixMillis) -> String {
+pub(crate) fn utc_text(wall: UnixMillis) -> String {
     let (year, month, day) = civil_date(wall.0 / DAY_MS);
     let second = wall.0 % DAY_MS / 1000;
     let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);

@@ -9,7 +9,7 @@ use nilas_base::Rng;
 use crate::error::{Doing, Result};
 
 /// The bucket's name, and its folder's.
-pub const BUCKET: &str = "perf";
+pub(crate) const BUCKET: &str = "perf";
 
 /// One object, its bytes kept to compare answers with.
 #[derive(Clone, Debug)]
@@ -50,7 +50,7 @@ pub fn write_objects(root: &Path, objects: &[Object]) -> Result<()> {
 }
 
 /// Reads every object that [`write_objects`] left under `root`.
-pub fn read_objects(root: &Path) -> Result<Vec<Object>> {
+pub(crate) fn read_objects(root: &Path) -> Result<Vec<Object>> {
     let entries = std::fs::read_dir(root.join(BUCKET)).doing("listing the bucket's folder")?;
     let mut objects = Vec::new();
     for entry in entries {

@@ -73,7 +73,7 @@ impl PeersOptions {
 }
 
 /// Runs the suite.
-pub fn measure(options: &PeersOptions) -> Result<Run> {
+pub(crate) fn measure(options: &PeersOptions) -> Result<Run> {
     let testbed = Testbed::new(&options.cases, options.rounds)?;
     let plan = options.node.plan(testbed.root(), 1)?;
     let mut run = Run::begin("peers", options);

@@ -13,13 +13,13 @@ use crate::error::{Doing, Error, Result};
 const CHILDREN_MAX: usize = 64;
 
 /// The cores this process may use, ascending.
-pub fn usable_cores() -> Result<Vec<usize>> {
+pub(crate) fn usable_cores() -> Result<Vec<usize>> {
     let set = sched_getaffinity(None).doing("asking which cores are usable")?;
     Ok((0..CpuSet::MAX_CPU).filter(|core| set.is_set(*core)).collect())
 }
 
 /// Moves the calling thread to `cores`.
-pub fn pin_to(cores: &[usize]) -> Result<()> {
+pub(crate) fn pin_to(cores: &[usize]) -> Result<()> {
     let mut set = CpuSet::new();
     for core in cores {
         set.set(*core);
@@ -29,7 +29,7 @@ pub fn pin_to(cores: &[usize]) -> Result<()> {
 
 /// Starts `command` on `cores`. A thread is moved there to start it, because a child inherits
 /// the cores of the thread that made it, before it has threads of its own.
-pub fn spawn_on(cores: &[usize], command: &mut Command) -> Result<Child> {
+pub(crate) fn spawn_on(cores: &[usize], command: &mut Command) -> Result<Child> {
     std::thread::scope(|scope| {
         scope
             .spawn(|| {
@@ -45,11 +45,11 @@ pub fn spawn_on(cores: &[usize], command: &mut Command) -> Result<Child> {
 
 /// Processor time by thread, nanoseconds: one moment of one server.
 #[derive(Clone, Debug, Default)]
-pub struct ProcessorTime(HashMap<u32, u64>);
+pub(crate) struct ProcessorTime(HashMap<u32, u64>);
 
 impl ProcessorTime {
     /// What `process` and its children have used by now.
-    pub fn of_server(process: u32) -> Result<ProcessorTime> {
+    pub(crate) fn of_server(process: u32) -> Result<ProcessorTime> {
         let mut times = ProcessorTime::default();
         times.add_process(process)?;
         for child in children(process)? {
@@ -60,13 +60,13 @@ impl ProcessorTime {
     }
 
     /// What the calling thread has used by now.
-    pub fn of_this_thread() -> Result<u64> {
+    pub(crate) fn of_this_thread() -> Result<u64> {
         let time = nilas_shards::processor_time().doing("asking for a thread's processor time")?;
         Ok(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX))
     }
 
     /// Nanoseconds used since `earlier`; a thread that ended in between is not counted.
-    pub fn since_ns(&self, earlier: &ProcessorTime) -> u64 {
+    pub(crate) fn since_ns(&self, earlier: &ProcessorTime) -> u64 {
         self.0
             .iter()
             .map(|(thread, now)| now.saturating_sub(earlier.0.get(thread).copied().unwrap_or(0)))
@@ -74,7 +74,7 @@ impl ProcessorTime {
     }
 
     /// The same without the threads whose names begin with `prefix`.
-    pub fn without_threads(mut self, prefix: &str) -> ProcessorTime {
+    pub(crate) fn without_threads(mut self, prefix: &str) -> ProcessorTime {
         let name = |thread| fs::read_to_string(format!("/proc/{thread}/comm")).unwrap_or_default();
         self.0.retain(|thread, _| !name(*thread).starts_with(prefix));
         self
@@ -97,7 +97,7 @@ impl ProcessorTime {
 }
 
 /// The most memory that `process` has held, bytes: `VmHWM`.
-pub fn resident_bytes_max(process: u32) -> Result<u64> {
+pub(crate) fn resident_bytes_max(process: u32) -> Result<u64> {
     let path = format!("/proc/{process}/status");
     let status = fs::read_to_string(path).doing("reading a server's memory")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
@@ -127,7 +127,7 @@ pub(crate) fn machine_busy_ns() -> Result<u64> {
 }
 
 /// Bytes that `process` has sent to disks: `write_bytes`, to the moment.
-pub fn written_bytes(process: u32) -> Result<u64> {
+pub(crate) fn written_bytes(process: u32) -> Result<u64> {
     io_count(process, "write_bytes")
 }
 
@@ -145,7 +145,7 @@ fn io_count(process: u32, field: &str) -> Result<u64> {
 }
 
 /// CPU time of `process` including its threads that have ended, in steps of 10 ms (`USER_HZ`).
-pub fn process_time(process: u32) -> Result<std::time::Duration> {
+pub(crate) fn process_time(process: u32) -> Result<std::time::Duration> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).doing("reading a CPU time")?;
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
     let user_and_system = fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok());

@@ -34,7 +34,7 @@ pub struct Record<R> {
 
 impl<R: RecordRow> Record<R> {
     /// Whether `text` is a record of such rows.
-    pub fn is_told_by(text: &str) -> bool {
+    pub(crate) fn is_told_by(text: &str) -> bool {
         text.lines().find(|line| !line.starts_with("# ")) == Some(R::COLUMNS)
     }
 
@@ -53,7 +53,7 @@ impl<R: RecordRow> Record<R> {
     }
 
     /// Reads back what [`Record::to_csv`] wrote.
-    pub fn from_csv(text: &str) -> Result<Record<R>> {
+    pub(crate) fn from_csv(text: &str) -> Result<Record<R>> {
         let mut facts = Vec::new();
         for fact in text.lines().map_while(|line| line.strip_prefix("# ")) {
             let (name, value) = fact.split_once(": ").ok_or_else(|| Error::Record {

@@ -16,7 +16,8 @@ use nilas_base::{GIB, MIB};
 use crate::error::Result;
 use crate::statistic::{median, minimum, paired_ratio};
 
-pub use row::{RecoveryRow, missed_aims, recovery_table};
+pub(crate) use row::RecoveryRow;
+pub use row::{missed_aims, recovery_table};
 
 use device::{CacheDevice, Found};
 use node::FirstAnswer;

@@ -10,7 +10,7 @@ use crate::time_row::TimeRow;
 
 /// What became of one row of the older record.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Comparison {
+pub(crate) struct Comparison {
     /// Suite, server and cell, for people.
     pub name: String,
     /// The older ratio.
@@ -21,13 +21,13 @@ pub struct Comparison {
 
 impl Comparison {
     /// Whether it is missing, or grew by more than `tolerance` (0.1 is a tenth).
-    pub fn is_worse(&self, tolerance: f64) -> bool {
+    pub(crate) fn is_worse(&self, tolerance: f64) -> bool {
         self.after.is_none_or(|after| after > self.before * (1.0 + tolerance))
     }
 }
 
 /// Compares two records of any suite, as they were kept.
-pub fn compare_texts(before: &str, after: &str) -> Result<Vec<Comparison>> {
+pub(crate) fn compare_texts(before: &str, after: &str) -> Result<Vec<Comparison>> {
     if Record::<TimeRow>::is_told_by(before) {
         compare_as::<TimeRow>(before, after)
     } else if Record::<RecoveryRow>::is_told_by(before) {
@@ -49,7 +49,10 @@ fn compare_as<R: RecordRow>(before: &str, after: &str) -> Result<Vec<Comparison>
 }
 
 /// Compares each row of `before` with its namesake in `after`.
-pub fn compare_records<R: RecordRow>(before: &Record<R>, after: &Record<R>) -> Vec<Comparison> {
+pub(crate) fn compare_records<R: RecordRow>(
+    before: &Record<R>,
+    after: &Record<R>,
+) -> Vec<Comparison> {
     before
         .rows
         .iter()
@@ -62,7 +65,7 @@ pub fn compare_records<R: RecordRow>(before: &Record<R>, after: &Record<R>) -> V
 }
 
 /// Fails when any comparison is worse than `tolerance` allows, naming each.
-pub fn check_comparisons(comparisons: &[Comparison], tolerance: f64) -> Result<()> {
+pub(crate) fn check_comparisons(comparisons: &[Comparison], tolerance: f64) -> Result<()> {
     let worse: Vec<&str> = comparisons
         .iter()
         .filter(|comparison| comparison.is_worse(tolerance))

@@ -2,10 +2,10 @@
 //! any could. Nothing is timed: a row comes out the same on every machine.
 
 mod bound;
-pub mod device;
+mod device;
 mod device_row;
-pub mod format;
-pub mod generate;
+pub(crate) mod format;
+mod generate;
 pub mod memory;
 pub mod player;
 mod row;
@@ -23,8 +23,10 @@ use nilas_shards::eviction::EvictionKind;
 use crate::error::Result;
 use crate::record::RecordRow;
 
-pub use device_row::{DeviceRow, device_table};
-pub use row::{ReplayRow, replay_table};
+pub(crate) use device_row::DeviceRow;
+pub use device_row::device_table;
+pub(crate) use row::ReplayRow;
+pub use row::replay_table;
 
 use device::DeviceShape;
 use format::Format;

@@ -34,7 +34,7 @@ pub struct ReportOptions {
 }
 
 /// Reads the records and writes the report.
-pub fn write(options: &ReportOptions) -> Result<()> {
+pub(crate) fn write(options: &ReportOptions) -> Result<()> {
     let runs = read_runs(&options.records)?;
     let mut sections = BTreeMap::<_, Vec<&Run>>::new();
     for run in &runs {

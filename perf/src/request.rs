@@ -58,7 +58,7 @@ impl Credential {
     }
 
     /// The pair of every run: it guards nothing but a run's own objects, on loopback.
-    pub fn for_measurement() -> Credential {
+    pub(crate) fn for_measurement() -> Credential {
         Credential {
             access_key: "nilas-perf".to_owned(),
             secret_key: "guards-only-the-objects-of-a-measurement".to_owned(),
@@ -96,7 +96,7 @@ pub enum Expected {
 
 impl Target {
     /// An unsigned GET of a page on loopback, whatever it holds.
-    pub fn page(path: &str) -> Target {
+    pub(crate) fn page(path: &str) -> Target {
         let request = format!("GET {path} HTTP/1.1\r\nhost: 127.0.0.1\r\n\r\n");
         Target::new(path, request.into_bytes(), Expected::Any)
     }
@@ -153,7 +153,7 @@ impl Requester {
     }
 
     /// A HEAD of an object of `length` bytes.
-    pub fn head(&self, path: &str, length: u64, wall: UnixMillis) -> Result<Target> {
+    pub(crate) fn head(&self, path: &str, length: u64, wall: UnixMillis) -> Result<Target> {
         Ok(Target::new(path, self.request("HEAD", (path, ""), "", wall)?, Expected::Length(length)))
     }
 
@@ -202,7 +202,7 @@ impl Requester {
 }
 
 /// Builds the request of each of `objects` to the server at `address`.
-pub fn make_targets(
+pub(crate) fn make_targets(
     access: &Access,
     address: SocketAddr,
     objects: &[Object],

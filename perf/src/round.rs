@@ -13,7 +13,7 @@ use crate::server::{MetricsPage, ORIGIN_REQUESTS};
 
 /// What can be observed of a server besides its responses.
 #[derive(Clone, Default)]
-pub struct Observer {
+pub(crate) struct Observer {
     /// Its process, if it runs on this machine.
     pub process: Option<u32>,
     /// Its admin port, if it is a node.
@@ -24,7 +24,7 @@ pub struct Observer {
 
 impl Observer {
     /// Measures the first of `streams`; the others run in the background.
-    pub fn round(&self, streams: &[Stream], phases: &Phases) -> Result<(Figures, Tally)> {
+    pub(crate) fn round(&self, streams: &[Stream], phases: &Phases) -> Result<(Figures, Tally)> {
         Ok(self.rounds(streams, phases, 1)?.remove(0))
     }
 

@@ -15,14 +15,14 @@ use crate::load::{Operation, Tally, ring_body};
 use crate::machine::{commit, machine_facts};
 use crate::statistic::{median, paired_ratio};
 
-pub use table::{Table, ratio_table, rounded, series_tables};
+pub(crate) use table::{Table, ratio_table, rounded, series_tables};
 
 /// The first field of every record; it changes when old records can no longer be read.
-pub const FORMAT: &str = "nilas-perf/1";
+pub(crate) const FORMAT: &str = "nilas-perf/1";
 /// The node's name in records.
-pub const NILAS: &str = "nilas";
+pub(crate) const NILAS: &str = "nilas";
 /// The name of the reference server.
-pub const NGINX: &str = "nginx";
+pub(crate) const NGINX: &str = "nginx";
 /// No measurement gives a larger figure.
 const FIGURE_MAX: f64 = 1e18;
 /// Settings that choose what is measured and for how long, but change no case.
@@ -32,7 +32,7 @@ const SELECTING: [&str; 8] =
 /// What is measured of a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Metric {
+pub(crate) enum Metric {
     RequestsPerSecond,
     MegabytesPerSecond,
     P50Us,
@@ -63,7 +63,7 @@ pub enum Metric {
 
 impl Metric {
     /// Its name in tables and plots.
-    pub fn label(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         match self {
             Metric::RequestsPerSecond => "req/s",
             Metric::MegabytesPerSecond => "MB/s",
@@ -96,11 +96,11 @@ impl Metric {
 }
 
 /// One round's figures. What could not be measured is absent, never zero.
-pub type Figures = BTreeMap<Metric, f64>;
+pub(crate) type Figures = BTreeMap<Metric, f64>;
 
 /// One run of one command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Run {
+pub(crate) struct Run {
     /// [`FORMAT`].
     pub format: String,
     /// The command.
@@ -123,7 +123,7 @@ pub struct Run {
 
 /// All rounds of one case on one server.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Series {
+pub(crate) struct Series {
     /// The case's name.
     pub case: String,
     /// The server's name.
@@ -138,7 +138,7 @@ pub struct Series {
 
 /// A measured value and its aim. Both are `None` for a group that could not be measured.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Ratio {
+pub(crate) struct Ratio {
     /// What is divided by what.
     pub name: String,
     /// What was measured.
@@ -151,7 +151,7 @@ pub struct Ratio {
 
 impl Run {
     /// A run that begins now.
-    pub fn begin(suite: &str, settings: &impl Serialize) -> Run {
+    pub(crate) fn begin(suite: &str, settings: &impl Serialize) -> Run {
         let mut machine: BTreeMap<_, _> = machine_facts(&Clock::system()).into_iter().collect();
         machine.insert("load_ring".to_owned(), ring_body().to_string());
         Run {
@@ -168,7 +168,7 @@ impl Run {
     }
 
     /// Reads a record; `None` for a file of another kind.
-    pub fn read(path: &Path) -> Result<Option<Run>> {
+    pub(crate) fn read(path: &Path) -> Result<Option<Run>> {
         let text = std::fs::read_to_string(path).doing(format!("reading {}", path.display()))?;
         let damaged =
             |cause: &str| Error::Failed(format!("{} is damaged: {cause}", path.display()));
@@ -189,12 +189,17 @@ impl Run {
     }
 
     /// The record's text.
-    pub fn to_json(&self) -> String {
+    pub(crate) fn to_json(&self) -> String {
         serde_json::to_string(self).expect("a record is plain data") + "\n"
     }
 
     /// Adds a round.
-    pub fn add(&mut self, case: &str, (server, version): (&str, &str), round: (Figures, Tally)) {
+    pub(crate) fn add(
+        &mut self,
+        case: &str,
+        (server, version): (&str, &str),
+        round: (Figures, Tally),
+    ) {
         let found = self.series.iter().position(|it| it.case == case && it.server == server);
         let index = found.unwrap_or_else(|| {
             let [case, server, version] = [case, server, version].map(str::to_owned);
@@ -228,22 +233,27 @@ impl Run {
     }
 
     /// The series of a case and server.
-    pub fn find(&self, case: &str, server: &str) -> Option<&Series> {
+    pub(crate) fn find(&self, case: &str, server: &str) -> Option<&Series> {
         self.series.iter().find(|series| series.case == case && series.server == server)
     }
 
     /// A metric of a case and server, round by round.
-    pub fn values(&self, case: &str, server: &str, metric: Metric) -> Vec<f64> {
+    pub(crate) fn values(&self, case: &str, server: &str, metric: Metric) -> Vec<f64> {
         self.find(case, server).map(|series| series.values(metric)).unwrap_or_default()
     }
 
     /// The median over the rounds of `server`'s metric divided by `reference`'s.
-    pub fn ratio(&self, case: &str, [server, reference]: [&str; 2], metric: Metric) -> Option<f64> {
+    pub(crate) fn ratio(
+        &self,
+        case: &str,
+        [server, reference]: [&str; 2],
+        metric: Metric,
+    ) -> Option<f64> {
         paired_ratio(&self.values(case, server, metric), &self.values(case, reference, metric))
     }
 
     /// The series by case, cases in the order of measurement, the node first in each.
-    pub fn cases(&self) -> Vec<Vec<&Series>> {
+    pub(crate) fn cases(&self) -> Vec<Vec<&Series>> {
         let mut all: Vec<&Series> = self.series.iter().collect();
         let place = |case: &str| self.series.iter().position(|series| series.case == case);
         all.sort_by_key(|it| (place(&it.case), it.server != NILAS, it.server != NGINX, &it.server));
@@ -251,13 +261,13 @@ impl Run {
     }
 
     /// The settings that must agree for cases of one name to be the same workload.
-    pub fn workload_settings(&self) -> Vec<(&String, &serde_json::Value)> {
+    pub(crate) fn workload_settings(&self) -> Vec<(&String, &serde_json::Value)> {
         let settings = self.settings.as_object().into_iter().flatten();
         settings.filter(|(name, _)| !SELECTING.contains(&name.as_str())).collect()
     }
 
     /// CPU model and cores: runs are comparable only where these agree.
-    pub fn hardware(&self) -> String {
+    pub(crate) fn hardware(&self) -> String {
         let fact = |name| self.machine.get(name).map_or("unknown", String::as_str);
         format!("{}, {} cores", fact("cpu_model"), fact("cores"))
     }
@@ -265,12 +275,12 @@ impl Run {
 
 impl Series {
     /// A metric, of the rounds that have it.
-    pub fn values(&self, metric: Metric) -> Vec<f64> {
+    pub(crate) fn values(&self, metric: Metric) -> Vec<f64> {
         self.rounds.iter().filter_map(|figures| figures.get(&metric).copied()).collect()
     }
 
     /// Over all rounds: the sum of a count, the median of anything else.
-    pub fn summary(&self, metric: Metric) -> Option<f64> {
+    pub(crate) fn summary(&self, metric: Metric) -> Option<f64> {
         use Metric::{Errors, Evictions, OriginRequests, Requests, Unsent};
         match metric {
             Requests | Errors | Unsent | OriginRequests | Evictions => {
@@ -281,7 +291,7 @@ impl Series {
     }
 
     /// Latency over all rounds and operations.
-    pub fn pooled(&self) -> Latencies {
+    pub(crate) fn pooled(&self) -> Latencies {
         self.latency.values().sum()
     }
 }

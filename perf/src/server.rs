@@ -32,15 +32,16 @@ use crate::tls::TlsPeer;
 
 pub(crate) use bare::start_bare_servers;
 pub(crate) use metric::{MetricsPage, ORIGIN_REQUESTS, admin_page, admin_post};
-pub use nginx::{start_nginx, start_slice_cache, start_warm_slice_cache};
+pub(crate) use nginx::{start_nginx, start_slice_cache, start_warm_slice_cache};
 pub(crate) use nginx::{start_relay, start_tls_nginx, start_tls_relay};
-pub use node::{NodeOrigin, NodePlan, start_node, start_tls_node};
+pub(crate) use node::{NodeOrigin, NodePlan, start_node, start_tls_node};
 pub(crate) use node::{
     PROFILING, build, build_node, build_with_cache, is_profiling_build, launch_node, start_node_at,
 };
-pub use origin::{start_origin, start_upload_origin};
-pub use runtime::{Runtime, start_runtime};
-pub use varnish::start_varnish;
+pub(crate) use origin::{start_origin, start_upload_origin};
+pub use runtime::Runtime;
+pub(crate) use runtime::start_runtime;
+pub(crate) use varnish::start_varnish;
 
 /// A server that does not listen by then is given up.
 pub(crate) const START_MAX: Duration = Duration::from_secs(30);
@@ -107,33 +108,33 @@ impl Launch {
 
 impl Server {
     /// Where and how the load connects to it.
-    pub fn destination(&self) -> Destination {
+    pub(crate) fn destination(&self) -> Destination {
         Destination { address: self.address, tls: self.tls.clone() }
     }
 
     /// What builds requests to it.
-    pub fn requester(&self) -> Requester {
+    pub(crate) fn requester(&self) -> Requester {
         Requester::new(&self.access, self.address)
     }
 
     /// What can be observed of it.
-    pub fn observer(&self) -> Observer {
+    pub(crate) fn observer(&self) -> Observer {
         Observer { process: Some(self.process.id()), admin: self.admin, admin_token: None }
     }
 
     /// The same under another name.
-    pub fn named(mut self, name: &'static str) -> Server {
+    pub(crate) fn named(mut self, name: &'static str) -> Server {
         self.name = name;
         self
     }
 
     /// The processor time it has used by now.
-    pub fn processor_time(&self) -> Result<ProcessorTime> {
+    pub(crate) fn processor_time(&self) -> Result<ProcessorTime> {
         ProcessorTime::of_server(self.process.id())
     }
 
     /// The most memory that it has held, bytes: the kernel's high-water mark of its resident set.
-    pub fn resident_bytes_max(&self) -> Result<u64> {
+    pub(crate) fn resident_bytes_max(&self) -> Result<u64> {
         resident_bytes_max(self.process.id())
     }
 
@@ -143,7 +144,7 @@ impl Server {
     }
 
     /// Bytes that it has sent to disks by now, as the kernel counts them: its own counters are a second old at worst.
-    pub fn disk_bytes(&self) -> Result<u64> {
+    pub(crate) fn disk_bytes(&self) -> Result<u64> {
         written_bytes(self.process.id())
     }
 
@@ -158,7 +159,7 @@ impl Server {
     }
 
     /// How often it has asked its origin by now; a server that has none, never.
-    pub fn origin_requests(&self) -> Result<u64> {
+    pub(crate) fn origin_requests(&self) -> Result<u64> {
         self.admin.map_or(Ok(0), metric::origin_requests)
     }
 
@@ -177,18 +178,18 @@ impl Server {
     ///
     /// # Errors
     /// Where it does not tell of it, or has no admin port.
-    pub fn gauge(&self, name: &str) -> Result<f64> {
+    pub(crate) fn gauge(&self, name: &str) -> Result<f64> {
         let admin = self.admin.ok_or_else(|| self.complaint("has no admin port"))?;
         metric::sum_of(admin, name)
     }
 
     /// Where its admin port is, if it has one.
-    pub fn admin(&self) -> Option<SocketAddr> {
+    pub(crate) fn admin(&self) -> Option<SocketAddr> {
         self.admin
     }
 
     /// How long ago its process was started.
-    pub fn age(&self) -> Duration {
+    pub(crate) fn age(&self) -> Duration {
         self.clock.now().since(self.started_at)
     }
 
@@ -332,7 +333,7 @@ pub(crate) fn server_folder() -> Result<TempDir> {
 }
 
 /// A folder with `objects` in it, for servers to stand on.
-pub fn object_folder(objects: &[Object]) -> Result<TempDir> {
+pub(crate) fn object_folder(objects: &[Object]) -> Result<TempDir> {
     let folder = server_folder()?;
     crate::object::write_objects(folder.path(), objects)?;
     Ok(folder)

@@ -3,7 +3,7 @@
 //! neighbours in time were disturbed alike.
 
 /// The middle value, or the mean of the two; `None` of nothing.
-pub fn median(values: &[f64]) -> Option<f64> {
+pub(crate) fn median(values: &[f64]) -> Option<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     let middle = sorted.len() / 2;
@@ -15,19 +15,19 @@ pub fn median(values: &[f64]) -> Option<f64> {
 }
 
 /// The smallest value; `None` of nothing.
-pub fn minimum(values: &[f64]) -> Option<f64> {
+pub(crate) fn minimum(values: &[f64]) -> Option<f64> {
     values.iter().copied().min_by(f64::total_cmp)
 }
 
 /// The median of the ratios `values[n] / references[n]`; `None` without one pair.
-pub fn paired_ratio(values: &[f64], references: &[f64]) -> Option<f64> {
+pub(crate) fn paired_ratio(values: &[f64], references: &[f64]) -> Option<f64> {
     let pairs = values.iter().zip(references);
     let ratios: Vec<f64> = pairs.map(|(value, reference)| value / reference).collect();
     median(&ratios)
 }
 
 /// A random number from 0 up to, but not including, 1.
-pub fn uniform(rng: &mut nilas_base::Rng) -> f64 {
+pub(crate) fn uniform(rng: &mut nilas_base::Rng) -> f64 {
     (rng.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
 }
 

@@ -32,7 +32,7 @@ pub fn time_rows_table(rows: &[TimeRow], aim: impl Fn(&TimeRow) -> Option<f64>) 
 }
 
 /// What changed from one record to another.
-pub fn comparisons_table(comparisons: &[Comparison], tolerance: f64) -> String {
+pub(crate) fn comparisons_table(comparisons: &[Comparison], tolerance: f64) -> String {
     let mut text = "| cell | before | after | |\n|---|---:|---:|---|\n".to_owned();
     for comparison in comparisons {
         let after = comparison.after.map_or_else(|| "–".to_owned(), |after| format!("{after:.3}"));

@@ -74,7 +74,7 @@ impl Case {
 /// How long a command measures. Each command has its own defaults.
 #[derive(Clone, Copy, Debug, clap::Args, serde::Serialize)]
 #[command(next_help_heading = "Rounds")]
-pub struct Rounds {
+pub(crate) struct Rounds {
     /// Rounds of each case on each server.
     #[arg(long, default_value_t = 7, value_parser = within(1, ROUNDS_MAX))]
     pub rounds: usize,
@@ -96,7 +96,7 @@ impl Rounds {
 /// The node that a command starts.
 #[derive(Clone, Debug, clap::Args, serde::Serialize)]
 #[command(next_help_heading = "Node")]
-pub struct NodeOptions {
+pub(crate) struct NodeOptions {
     /// The nilas-server to measure; built from this checkout by default.
     #[arg(long)]
     #[serde(skip)]

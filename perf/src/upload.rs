@@ -21,10 +21,10 @@ use crate::time_row::{TimeOutcome, TimeRow};
 pub use origin::serve_uploads;
 
 use self::contest::Contest;
-pub use self::form::Form;
+pub(crate) use self::form::Form;
 
 /// The suite's name.
-pub const SUITE: &str = "upload";
+pub(crate) const SUITE: &str = "upload";
 const DIRECT: &str = "direct";
 const NILAS: &str = "nilas";
 

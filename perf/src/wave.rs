@@ -48,7 +48,7 @@ fn finish(command: &mut Command) -> Result<Vec<u8>> {
 }
 
 /// Runs it with `arguments`, on a build of this checkout unless they name a binary.
-pub fn run(arguments: &[String]) -> Result<()> {
+pub(crate) fn run(arguments: &[String]) -> Result<()> {
     run_module(WAVE, arguments, &[NODE])
 }
 

@@ -234,7 +234,7 @@ impl Workload {
     }
 
     /// Applies `operation` to every object once: PUT uploads the data set, GET warms a cache.
-    pub fn for_each_object(
+    pub(crate) fn for_each_object(
         self: &Arc<Self>,
         to: &Destination,
         requester: &Requester,

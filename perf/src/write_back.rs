@@ -117,7 +117,7 @@ struct Processes {
 }
 
 /// Measures the chosen groups. One that fails leaves a ratio without a value, and the rest go on.
-pub fn measure(options: &WriteBackOptions) -> Result<Run> {
+pub(crate) fn measure(options: &WriteBackOptions) -> Result<Run> {
     let mut options = options.clone();
     options.node.server_binary = Some(options.node.binary()?);
     if options.quick {

@@ -18,10 +18,8 @@ pub use io::doorbell::Doorbell;
 pub use io::endpoint::{Delivery, DetachedSocket, Peer, Transport};
 pub use io::file::File;
 pub use io::gather::GatherList;
-pub use io::parts::{
-    HEAD_BUFFER_BYTES, HeadBuffer, HeadFull, PARTS_MAX, POOLED_RESPONSES_MAX, Parts,
-};
-pub use io::paths::{IoPath, IoPaths, PathRequest, PathState};
+pub use io::parts::{HeadBuffer, PARTS_MAX, POOLED_RESPONSES_MAX, Parts};
+pub use io::paths::{IoPath, IoPaths, PathState};
 pub use io::received::Received;
 pub use policy::{admission, carry_over, eviction, protection, share, sizing};
 pub use ring::simulated::{
@@ -31,19 +29,17 @@ pub use ring::simulated::{
 pub use ring::{Ring, RingBody, RingOptions, open_ring};
 pub use runtime::confinement;
 pub use runtime::exchange::{
-    CALLS_IN_FLIGHT_MAX, Delivered, Exchange, ExchangeSeat, HandlerTask, Lane, LocalSemaphore,
+    CALLS_IN_FLIGHT_MAX, Delivered, Exchange, ExchangeSeat, Lane, LocalSemaphore,
 };
 pub use runtime::listener::Listener;
 pub use runtime::pin::{
     available_cores, cpu_quota_cores, give_way, go_first, pin_to_core, processor_time,
     runnable_time, usable_cores,
 };
-pub use runtime::probe::{
-    Finding, ProbeError, ProbeReport, RingChoice, Severity, UnknownRing, probe,
-};
+pub use runtime::probe::{Finding, ProbeReport, RingChoice, Severity, probe};
 pub use runtime::reactor::alarm::Alarm;
-pub use runtime::reactor::sleep::{Elapsed, Sleep, Timeout};
-pub use runtime::reactor::turn::{Turn, Wait};
+pub use runtime::reactor::sleep::Elapsed;
+pub use runtime::reactor::turn::Wait;
 pub use runtime::reactor::{Reactor, Reading};
 pub use runtime::socket::Socket;
 pub use sys::heap::limit_allocator_arenas;

@@ -61,7 +61,7 @@ pub use config::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX, StoreConfig};
 pub use fill::FillPermit;
 
 /// The most leases that one read returns.
-pub const LEASES_PER_READ_MAX: usize = 16;
+pub(crate) const LEASES_PER_READ_MAX: usize = 16;
 
 /// The most bytes that one read returns, unless they are hot enough to be sent without a copy.
 pub const READ_BYTES_MAX: u64 = 256 << 10;

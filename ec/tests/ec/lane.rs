@@ -10,16 +10,16 @@ use nilas_ec::{StoreId, StreamId};
 
 use crate::fuzz_store;
 
-pub const BATCH_BYTES: u32 = 64 << 10;
+pub(crate) const BATCH_BYTES: u32 = 64 << 10;
 /// The only log.
-pub const STREAM: StreamId = StreamId(1);
+pub(crate) const STREAM: StreamId = StreamId(1);
 const SECTOR_BYTES: usize = 512;
 
 /// The power failed during a write.
 #[derive(Debug)]
-pub struct PowerCut;
+pub(crate) struct PowerCut;
 
-pub struct Lane {
+pub(crate) struct Lane {
     pub area: LaneArea,
     pub file: Vec<u8>,
     pub ring: Ring,
@@ -28,7 +28,7 @@ pub struct Lane {
 }
 
 impl Lane {
-    pub fn format(ring_pages: u64) -> Lane {
+    pub(crate) fn format(ring_pages: u64) -> Lane {
         let bytes = (3 + ring_pages) * PAGE_BYTES;
         let superblock = Superblock {
             store: StoreId(7),
@@ -43,22 +43,22 @@ impl Lane {
         Lane { area, file, ring: Ring::new(area, Tail::default()), power: None }
     }
 
-    pub fn recover(&self) -> Recovery {
+    pub(crate) fn recover(&self) -> Recovery {
         fuzz_store::recover(self.area, &self.file)
     }
 
-    pub fn read(&self, location: Location) -> Bytes {
+    pub(crate) fn read(&self, location: Location) -> Bytes {
         let offset = self.area.file_offset(location.position - 1) as usize + 1;
         Bytes::copy_from_slice(&self.file[offset..][..location.length as usize])
     }
 
     /// What an index points to.
-    pub fn contents(&self, ring: &Ring) -> BTreeMap<Key, Bytes> {
+    pub(crate) fn contents(&self, ring: &Ring) -> BTreeMap<Key, Bytes> {
         ring.range(..).map(|(key, location)| (key, self.read(location))).collect()
     }
 
     /// Moves the tail and copies values forward until a new batch has room.
-    pub fn make_room(&mut self) -> Result<(), PowerCut> {
+    pub(crate) fn make_room(&mut self) -> Result<(), PowerCut> {
         for _ in 0..self.area.ring_bytes / PAGE_BYTES {
             if self.ring.is_tail_due() {
                 self.write_tail()?;
@@ -78,7 +78,7 @@ impl Lane {
         panic!("copying forward gains no room");
     }
 
-    pub fn write_tail(&mut self) -> Result<(), PowerCut> {
+    pub(crate) fn write_tail(&mut self) -> Result<(), PowerCut> {
         let tail = self.ring.tail();
         for offset in self.area.tail_offsets() {
             self.write(offset, &tail.encode(&self.area))?;
@@ -87,7 +87,7 @@ impl Lane {
         Ok(())
     }
 
-    pub fn write_batch(&mut self, items: Vec<Item>) -> Result<(), PowerCut> {
+    pub(crate) fn write_batch(&mut self, items: Vec<Item>) -> Result<(), PowerCut> {
         let (position, sequence) = self.ring.head();
         let encoded = batch::encode(&self.area, sequence, items.clone());
         let mut bytes = encoded.pieces.concat();

@@ -11,30 +11,30 @@ use nilas_ec::partition::{
 use nilas_ec::wire::Payload;
 use nilas_ec::{Blob, BlobId, Geometry, Holder, StoreId, StreamId};
 
-pub fn random_bytes(rng: &mut Rng, length: usize) -> Bytes {
+pub(crate) fn random_bytes(rng: &mut Rng, length: usize) -> Bytes {
     let mut bytes = vec![0; length.next_multiple_of(8)];
     bytes.chunks_exact_mut(8).for_each(|word| word.copy_from_slice(&rng.next_u64().to_le_bytes()));
     Bytes::from(bytes).slice(..length)
 }
 
-pub fn payload(text: &str) -> Payload {
+pub(crate) fn payload(text: &str) -> Payload {
     Payload(Bytes::copy_from_slice(text.as_bytes()))
 }
 
-pub fn holder(number: u64) -> Holder {
+pub(crate) fn holder(number: u64) -> Holder {
     Holder { store: StoreId(0xfedc_ba98_7654_3200 + number), node: format!("node-{number}") }
 }
 
-pub fn blob_id(number: u64) -> BlobId {
+pub(crate) fn blob_id(number: u64) -> BlobId {
     BlobId { stream: StreamId(63), term: 300, number }
 }
 
-pub fn blob(number: u64) -> Blob {
+pub(crate) fn blob(number: u64) -> Blob {
     let holders = vec![Some(holder(1)), None, Some(holder(2))];
     Blob { id: blob_id(number), length: 1 << 20, data: 2, chunk_bytes: 128 << 10, holders }
 }
 
-pub fn term(term: u64, replicas: u64, quorum: usize) -> Term {
+pub(crate) fn term(term: u64, replicas: u64, quorum: usize) -> Term {
     Term { term, owner: holder(0), replicas: (0..replicas).map(holder).collect(), quorum }
 }
 
@@ -42,12 +42,12 @@ fn headers(name: &str, value: &str) -> Headers {
     vec![(name.to_owned(), value.to_owned())]
 }
 
-pub fn part(number: u16, content: Content) -> Part {
+pub(crate) fn part(number: u16, content: Content) -> Part {
     let checksum = (number > 0).then(|| ("x-amz-checksum-crc32".to_owned(), "AAAAAA==".to_owned()));
     Part { number, md5: [0xab; 16], checksum, content }
 }
 
-pub fn version(sequence: u64, etag: &str, body: Option<Body>) -> Version {
+pub(crate) fn version(sequence: u64, etag: &str, body: Option<Body>) -> Version {
     let object = body.map(|body| Object {
         etag: etag.to_owned(),
         headers: headers("content-type", "text/plain"),
@@ -58,7 +58,7 @@ pub fn version(sequence: u64, etag: &str, body: Option<Body>) -> Version {
     Version { sequence, modified_ms, dirty_sequence: 0, dirty_since_ms, object }
 }
 
-pub fn records() -> Vec<Record> {
+pub(crate) fn records() -> Vec<Record> {
     let (name, id) = (|| Name::new("bucket", "ké/y"), || "upload".to_owned());
     let whole = Body::Whole(part(0, Content::Inline(payload("inline"))));
     let staged = part(1, Content::Staged(blob(7)));
@@ -88,7 +88,7 @@ pub fn records() -> Vec<Record> {
     ]
 }
 
-pub fn requests() -> Vec<Request> {
+pub(crate) fn requests() -> Vec<Request> {
     let (stream, chunk) = (StreamId(3), blob(7).chunk(1, 2));
     let records = vec![payload("first"), payload("second")];
     vec![
@@ -106,7 +106,7 @@ pub fn requests() -> Vec<Request> {
     ]
 }
 
-pub fn layout() -> Layout {
+pub(crate) fn layout() -> Layout {
     let policy = |(prefix, state): (&str, PolicyState)| Policy {
         bucket: "bucket".to_owned(),
         prefix: prefix.to_owned(),

@@ -134,7 +134,7 @@ impl Blocks {
 
     /// Starts `work` on the home shard of `device` or `device@snapshot`. It goes on if the result is dropped, and may
     /// read through the cache. `None` if the shard has stopped.
-    pub fn run_at_home<R, F, W>(
+    pub(crate) fn run_at_home<R, F, W>(
         &self,
         export: &str,
         work: W,

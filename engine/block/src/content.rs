@@ -25,7 +25,7 @@ const EXTENT_STEPS_MAX: usize = 4096;
 
 /// Consecutive bytes with the same allocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Extent {
+pub(crate) struct Extent {
     /// How many they are.
     pub length: u64,
     /// Whether they are unallocated, and read as zeros.

@@ -32,7 +32,7 @@ const LOAD_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const OFFER_TIME: Duration = Duration::from_secs(2);
 
 /// See the module.
-pub struct Devices {
+pub(crate) struct Devices {
     pub(crate) store: Rc<Store>,
     /// Those with a claim or an open log.
     entries: RefCell<BTreeMap<String, Rc<Entry>>>,
@@ -92,17 +92,9 @@ impl Devices {
         }
     }
 
-    /// Opens `device` or `device@snapshot`. A device is taken over unless a live owner has clients.
-    pub async fn open(self: &Rc<Self>, export: &str) -> Result<Handle, Error> {
-        self.open_for(export, "the node itself").await
-    }
-
-    /// The same for a client, whose description tells it from all others.
-    pub(crate) async fn open_for(
-        self: &Rc<Self>,
-        export: &str,
-        client: &str,
-    ) -> Result<Handle, Error> {
+    /// Opens `device` or `device@snapshot` for a client, whose description must be unique. A device
+    /// is taken over unless a live owner has clients.
+    pub(crate) async fn open(self: &Rc<Self>, export: &str, client: &str) -> Result<Handle, Error> {
         let (name, snapshot) = split_export(export);
         check_name(name).map_err(|error| Error { kind: ErrorKind::NotFound, ..error })?;
         if let Some(snapshot) = snapshot {

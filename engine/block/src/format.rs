@@ -10,13 +10,18 @@ mod record;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use extension::Extension;
 pub(crate) use extension::{Ancestor, Hold};
-pub use extension::{Extension, Lineage, Writers};
-pub use head::{Change, Head, Snapshot};
+pub use extension::{Lineage, Writers};
+pub use head::Head;
+pub(crate) use head::{Change, Snapshot};
 pub use image::Image;
-pub use map::{ChunkMap, MapPart, Pack};
-pub use pack::{PackBuilder, PackIndex, Run};
-pub use record::{Record, Replay};
+pub use map::ChunkMap;
+pub(crate) use map::{MapPart, Pack};
+pub use pack::PackIndex;
+pub(crate) use pack::{PackBuilder, Run};
+pub(crate) use record::Record;
+pub use record::Replay;
 
 use bytes::Bytes;
 use nilas_ec::store::checksum;
@@ -27,9 +32,9 @@ use serde::{Deserialize, Serialize};
 use crate::{Error, ErrorKind};
 
 /// The unit of allocation.
-pub const CHUNK_BYTES: u64 = 64 << 10;
+pub(crate) const CHUNK_BYTES: u64 = 64 << 10;
 /// The unit of checksums.
-pub const PAGE_BYTES: u64 = 4096;
+pub(crate) const PAGE_BYTES: u64 = 4096;
 /// The chunks of a pack. That keeps it under the 8 MiB that the cache accepts from a writer.
 pub const PACK_CHUNKS_MAX: usize = 127;
 /// The largest device.
@@ -49,7 +54,7 @@ impl ObjectId {
     }
 
     /// The epoch of its writer.
-    pub fn epoch(self) -> u32 {
+    pub(crate) fn epoch(self) -> u32 {
         (self.0 >> 32) as u32
     }
 }
@@ -70,12 +75,12 @@ impl Folder {
     }
 
     /// The key of a pack.
-    pub fn pack_key(&self, id: ObjectId) -> String {
+    pub(crate) fn pack_key(&self, id: ObjectId) -> String {
         format!("{}{:016x}-{:016x}.pack", self.path, self.incarnation, id.0)
     }
 
     /// The key of a map part.
-    pub fn map_key(&self, id: ObjectId) -> String {
+    pub(crate) fn map_key(&self, id: ObjectId) -> String {
         format!("{}{:016x}-{:016x}.map", self.path, self.incarnation, id.0)
     }
 
@@ -90,7 +95,7 @@ impl Folder {
 }
 
 /// The key of a device's head.
-pub fn head_key(prefix: &str, name: &str) -> String {
+pub(crate) fn head_key(prefix: &str, name: &str) -> String {
     format!("{prefix}{name}/head")
 }
 
@@ -105,7 +110,7 @@ pub fn split_export(export: &str) -> (&str, Option<&str>) {
 }
 
 /// Checks the name of a device or snapshot.
-pub fn check_name(name: &str) -> Result<(), Error> {
+pub(crate) fn check_name(name: &str) -> Result<(), Error> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     let starts_well = name.starts_with(|first: char| first.is_ascii_alphanumeric());
     if starts_well && name.len() <= NAME_BYTES_MAX && name.bytes().all(is_allowed) {
@@ -119,7 +124,7 @@ pub fn check_name(name: &str) -> Result<(), Error> {
 }
 
 /// Checks the size of a device.
-pub fn check_size(size_bytes: u64) -> Result<(), Error> {
+pub(crate) fn check_size(size_bytes: u64) -> Result<(), Error> {
     if (1..=SIZE_BYTES_MAX).contains(&size_bytes) && size_bytes.is_multiple_of(SECTOR_BYTES) {
         return Ok(());
     }

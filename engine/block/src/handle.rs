@@ -12,7 +12,7 @@ use crate::devices::Claim;
 use crate::{Error, ErrorKind, Extent};
 
 /// See the module. It counts as a client until it is dropped.
-pub struct Handle {
+pub(crate) struct Handle {
     content: Rc<Content>,
     /// `None` for a snapshot.
     device: Option<(Rc<Device>, Claim)>,
@@ -34,17 +34,17 @@ impl Handle {
     }
 
     /// The size in bytes when it was opened.
-    pub fn size(&self) -> u64 {
+    pub(crate) fn size(&self) -> u64 {
         self.size_bytes
     }
 
     /// Whether it is a snapshot.
-    pub fn is_read_only(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         self.device.is_none()
     }
 
     /// Reads. It waits for an unavailable origin for [`crate::Settings::request_time_max`].
-    pub async fn read(&self, offset: u64, length: usize) -> Result<Bytes, Error> {
+    pub(crate) async fn read(&self, offset: u64, length: usize) -> Result<Bytes, Error> {
         let (range, store) = (self.range(offset, length as u64)?, &self.content.store);
         self.content.read_ahead(range);
         let mut deadline = None;
@@ -71,14 +71,14 @@ impl Handle {
     }
 
     /// Writes a copy of `data`, and waits while memory or the log is full. A crash keeps all of it or nothing.
-    pub async fn write(&self, offset: u64, data: Bytes) -> Result<(), Error> {
+    pub(crate) async fn write(&self, offset: u64, data: Bytes) -> Result<(), Error> {
         self.change(self.range(offset, data.len() as u64)?, Some(&data)).await?;
         self.content.store.counters().written_bytes.add(data.len() as u64);
         Ok(())
     }
 
     /// Sets a range to zeros, and frees the chunks that hold nothing else.
-    pub async fn zero(&self, offset: u64, length: u64) -> Result<(), Error> {
+    pub(crate) async fn zero(&self, offset: u64, length: u64) -> Result<(), Error> {
         self.change(self.range(offset, length)?, None).await
     }
 
@@ -91,7 +91,7 @@ impl Handle {
     }
 
     /// Waits until all writes that have completed on any handle of the device are durable.
-    pub async fn flush(&self) -> Result<(), Error> {
+    pub(crate) async fn flush(&self) -> Result<(), Error> {
         match &self.device {
             Some((device, _)) => device.flush().await,
             None => Ok(()),
@@ -107,7 +107,7 @@ impl Handle {
     }
 
     /// The allocation from `offset` on, in at most `count_max` extents. They may cover less than `length`.
-    pub fn extents(
+    pub(crate) fn extents(
         &self,
         offset: u64,
         length: u64,

@@ -22,11 +22,12 @@ mod read_ahead;
 mod settings;
 mod store;
 
-pub use blocks::{Blocks, DeviceInfo, Listing, SnapshotInfo};
-pub use content::Extent;
+pub use blocks::Blocks;
+pub(crate) use blocks::DeviceInfo;
+pub(crate) use content::Extent;
 pub use counters::{Counters, FLUSH_BOUNDS_US};
-pub use devices::Devices;
+pub(crate) use devices::Devices;
 pub use error::{Error, ErrorKind};
 pub use format::{Writers, split_export};
-pub use handle::Handle;
+pub(crate) use handle::Handle;
 pub use settings::Settings;

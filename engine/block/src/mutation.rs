@@ -32,7 +32,7 @@ impl Mutation {
     }
 
     /// Whether it was chosen on this thread.
-    pub fn is_planted(self) -> bool {
+    pub(crate) fn is_planted(self) -> bool {
         ENABLED && CHOSEN.get() == Some(self)
     }
 }

@@ -25,7 +25,7 @@ use crate::object::identity::ObjectName;
 use crate::object::mapping::{Mapping, StoreClass};
 use crate::object::purge_log::{Heard, Purge};
 
-pub use replica::{CopyCall, ReplicateCall};
+pub(crate) use replica::{CopyCall, ReplicateCall};
 pub(crate) use replica::{Permit, Validity};
 
 /// One call between shards.
@@ -186,16 +186,16 @@ impl Call {
 /// The boxes of completed calls, for reuse.
 #[derive(Default)]
 #[expect(clippy::vec_box, reason = "the boxes travel to other shards and back")]
-pub struct CallPool(RefCell<Vec<Box<Call>>>);
+pub(crate) struct CallPool(RefCell<Vec<Box<Call>>>);
 
 impl CallPool {
     /// Returns a pooled box, or allocates one with the value of `make`.
-    pub fn take(&self, make: impl FnOnce() -> Call) -> Box<Call> {
+    pub(crate) fn take(&self, make: impl FnOnce() -> Call) -> Box<Call> {
         self.0.borrow_mut().pop().unwrap_or_else(|| Box::new(make()))
     }
 
     /// Returns a box to the pool, unless the pool is full.
-    pub fn keep(&self, call: Box<Call>) {
+    pub(crate) fn keep(&self, call: Box<Call>) {
         let mut pool = self.0.borrow_mut();
         if pool.len() < POOLED_RESPONSES_MAX {
             pool.push(call);

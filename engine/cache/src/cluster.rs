@@ -17,7 +17,7 @@ mod layouts;
 pub(crate) mod link;
 mod local;
 pub(crate) mod membership;
-pub mod placement;
+pub(crate) mod placement;
 pub(crate) mod received;
 pub(crate) mod refusal;
 pub(crate) mod send_queue;
@@ -26,11 +26,11 @@ mod spare_buffers;
 mod status;
 pub(crate) mod view;
 
-pub use admission::{OneWayLink, too_old_message};
+pub use admission::too_old_message;
 pub use local::ShardCluster;
 pub(crate) use local::{Route, route};
 pub use service::{CallError, LiveMember, PeerService};
-pub use status::{ClusterStatus, MemberStatus, Ranked};
+pub use status::MemberStatus;
 
 use std::net::SocketAddr;
 use std::ops::Deref;

@@ -12,7 +12,7 @@ use crate::port::table_index;
 use crate::shard::Shard;
 
 /// Handles a call. The handler replies immediately or later.
-pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
+pub(crate) fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     match &mut *delivered {
         Call::Empty => delivered.reply(),
         Call::Open(_) => open::serve(shard, delivered),

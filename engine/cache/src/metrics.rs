@@ -16,14 +16,14 @@ use std::sync::{Arc, OnceLock};
 use nilas_shards::IoPaths;
 
 pub use cell::Cell;
-pub use device::{DeviceCells, DeviceStatus, ShardDeviceCells};
-pub use histogram::{Histogram, HistogramSnapshot};
+pub(crate) use device::DeviceCells;
+pub use device::DeviceStatus;
+pub use histogram::HistogramSnapshot;
 pub use label::{
     DiskCount, Failure, FillEnd, JournalCount, Operation, OriginEvent, PeerCount, PeerOutcome,
     PeerRefusal, PurgeKind, Resource, StatusClass, Tier, WriteAllocation,
 };
 use nilas_service::balance::TableBalance;
-pub use peer::PeerCells;
 pub use shard::{ShardCells, ShardCounters};
 use tables::TableCounters;
 

@@ -1,15 +1,15 @@
 //! Object names, versions and mappings, and the rules for their freshness. No I/O.
 
-pub mod epoch;
+pub(crate) mod epoch;
 pub mod freshness;
 pub(crate) mod header;
-pub mod hold;
+pub(crate) mod hold;
 pub(crate) mod hot;
 pub mod identity;
 pub mod mapping;
 pub(crate) mod naming;
 pub mod permits;
 pub mod purge_log;
-pub mod revocation;
+pub(crate) mod revocation;
 
 pub use naming::is_table_metadata;

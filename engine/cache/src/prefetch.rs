@@ -25,7 +25,7 @@ pub(crate) struct Prefetch {
 impl Sources {
     /// Turns prefetch on. Reads of Parquet files are reported to `scans`.
     #[must_use]
-    pub fn with_prefetch(mut self, scans: Arc<ScanFeed>) -> Sources {
+    pub(crate) fn with_prefetch(mut self, scans: Arc<ScanFeed>) -> Sources {
         self.prefetch = Some(Prefetch { refreshes: Refreshes::default(), scans });
         self
     }

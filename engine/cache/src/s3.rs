@@ -1,6 +1,6 @@
 //! The S3 listener: connections, authentication, and the handlers for reads and relayed requests.
 
-pub mod access;
+mod access;
 mod answer;
 mod audit;
 pub mod balance;

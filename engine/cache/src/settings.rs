@@ -61,7 +61,7 @@ impl NodeSettings {
     }
 
     /// Whether clients may access every bucket.
-    pub fn allows_every_bucket(&self) -> bool {
+    pub(crate) fn allows_every_bucket(&self) -> bool {
         self.bucket_globs.iter().any(|glob| glob.to_string() == "*")
     }
 

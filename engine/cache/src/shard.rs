@@ -262,7 +262,7 @@ impl Shard {
     }
 
     /// Like [`Shard::call_all`], and passes each reply to a closure.
-    pub async fn call_all_then(&self, make: impl Fn() -> Call, mut look: impl FnMut(&Call)) {
+    pub(crate) async fn call_all_then(&self, make: impl Fn() -> Call, mut look: impl FnMut(&Call)) {
         for shard in 0..self.geometry.shards {
             look(&*self.call(ShardId(shard), Box::new(make())).await);
         }

@@ -18,10 +18,12 @@ mod request;
 
 pub(crate) use breaker::{Breaker, Verdict};
 pub use health::OriginHealth;
-pub use origin::{OriginPatience, OriginSource, is_failure};
+pub(crate) use origin::is_failure;
+pub use origin::{OriginPatience, OriginSource};
 pub use origins::Origins;
 pub use overlay::Overlay;
-pub use request::{CHECKSUM_MODE, object_request};
+pub(crate) use request::CHECKSUM_MODE;
+pub use request::object_request;
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -38,7 +40,7 @@ use crate::shares::local::LocalShares;
 
 /// A request for an object's bytes or metadata.
 #[derive(Debug)]
-pub struct Question<'a> {
+pub(crate) struct Question<'a> {
     /// The object.
     pub subject: Subject<'a>,
     /// Signs the origin request.
@@ -55,7 +57,7 @@ pub struct Question<'a> {
 
 /// The precondition of a request.
 #[derive(Clone, Copy, Debug)]
-pub enum Condition<'a> {
+pub(crate) enum Condition<'a> {
     None,
     /// `If-None-Match` with this ETag.
     IfChanged(&'a str),
@@ -65,7 +67,7 @@ pub enum Condition<'a> {
 
 /// A source's response.
 #[derive(Debug)]
-pub enum Reply {
+pub(crate) enum Reply {
     /// The response head identifies a version and a range of it.
     Proven(Proven),
     /// The object still has the ETag of [`Condition::IfChanged`].
@@ -76,7 +78,7 @@ pub enum Reply {
 
 /// A response body with its verified version and range.
 #[derive(Debug)]
-pub struct Proven {
+pub(crate) struct Proven {
     pub mapping: Arc<Mapping>,
     /// The body's range in the object; empty if only the head was requested.
     pub range: ByteRange,
@@ -86,16 +88,16 @@ pub struct Proven {
 }
 
 /// The future that [`Source::ask`] returns.
-pub type Asking<'a> = Pin<Box<dyn Future<Output = Result<Reply, OriginError>> + 'a>>;
+pub(crate) type Asking<'a> = Pin<Box<dyn Future<Output = Result<Reply, OriginError>> + 'a>>;
 
 /// A backend that serves cache misses.
-pub trait Source {
+pub(crate) trait Source {
     /// Sends a request. Returns an error only if there was no response.
     fn ask<'a>(&'a self, question: &'a Question<'a>) -> Asking<'a>;
 }
 
 /// A shard's access to the origin, with its state for prefetching, scheduled fills and shares.
-pub struct Sources {
+pub(crate) struct Sources {
     origin: Rc<dyn Source>,
     pub(crate) prefetch: Option<crate::prefetch::Prefetch>,
     pub(crate) fills: ScheduledFills,
@@ -104,7 +106,7 @@ pub struct Sources {
 
 impl Sources {
     /// Creates the state without a prefetcher.
-    pub fn of_origin(origin: Rc<Origins>) -> Sources {
+    pub(crate) fn of_origin(origin: Rc<Origins>) -> Sources {
         Sources {
             origin,
             prefetch: None,
@@ -113,7 +115,7 @@ impl Sources {
         }
     }
 
-    pub async fn ask(&self, question: &Question<'_>) -> Result<Reply, OriginError> {
+    pub(crate) async fn ask(&self, question: &Question<'_>) -> Result<Reply, OriginError> {
         self.origin.ask(question).await
     }
 }
@@ -126,6 +128,6 @@ impl std::fmt::Debug for Subject<'_> {
 }
 
 /// Whether a status says that the object does not exist.
-pub fn is_missing(status: u16) -> bool {
+pub(crate) fn is_missing(status: u16) -> bool {
     matches!(status, 404 | 410)
 }

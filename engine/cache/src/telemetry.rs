@@ -28,7 +28,7 @@ use nilas_service::settings::{
 use tokio::runtime::Handle;
 
 pub(crate) use queue::Queues;
-pub use record::RequestId;
+pub(crate) use record::RequestId;
 pub use worker::give_way_to_shards;
 
 use crate::metrics::Metrics;

@@ -115,7 +115,7 @@ impl Client {
     }
 
     /// The same client, with the same headers, but with a token that the catalog has issued for one table.
-    pub fn with_table_token(&self, token: Secret) -> Client {
+    pub(crate) fn with_table_token(&self, token: Secret) -> Client {
         Client { headers: Mutex::new(self.headers().clone()), ..self.with_token(token) }
     }
 

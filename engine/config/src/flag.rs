@@ -13,7 +13,7 @@ use super::table::{buckets, disk};
 
 /// What is to be done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Task {
+pub(crate) enum Task {
     /// Serve.
     #[default]
     Serve,

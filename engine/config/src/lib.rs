@@ -61,24 +61,28 @@ use nilas_shards::device::DevicePlan;
 
 pub use cluster::{ClusterSecrets, PeerAddress};
 pub use credential_file::{exposure, read_credentials_file};
-pub use device::DiskDevice;
-pub use error::{ConfigError, ConfigErrors, ConfigWarning};
+pub(crate) use device::DiskDevice;
+pub use error::ConfigWarning;
+pub(crate) use error::{ConfigError, ConfigErrors};
 pub use file_stamp::FileStamp;
-pub use flag::Task;
+pub(crate) use flag::Task;
 pub use help::{help_text, reference_markdown, wrapped};
 pub use key::{Key, KeyIndex, sections};
-pub use kind::{Kind, Value};
+pub(crate) use kind::Kind;
+pub use kind::Value;
 pub use log::{LogLevel, start_log};
 pub use period::parse_period;
 pub use privileges::drop_privileges;
 pub use query::endpoint_url;
-pub use setting::{Setting, SettingId, Settings, Source};
+pub use setting::{SettingId, Settings, Source};
 pub use suggest::{nearest, nearest_setting};
+pub(crate) use table::{
+    AuthConfig, BlockConfig, BucketsConfig, DiskConfig, LogConfig, LogFormat, MonitoringConfig,
+    OriginConfig,
+};
 pub use table::{
-    AuthConfig, BlockConfig, BucketsConfig, CacheConfig, ClusterConfig, CpuShares, DiskConfig,
-    DrainConfig, LimitsConfig, LogConfig, LogFormat, MonitoringConfig, OriginConfig,
-    PlatformConfig, QueryConfig, QueryRole, SandboxMode, SearchConfig, ServerConfig,
-    UnixSocketConfig, WriteBackConfig,
+    CacheConfig, ClusterConfig, CpuShares, DrainConfig, LimitsConfig, PlatformConfig, QueryConfig,
+    QueryRole, SandboxMode, SearchConfig, ServerConfig, UnixSocketConfig, WriteBackConfig,
 };
 pub use unit::{duration_text, parse_duration, parse_size, size_text};
 pub use wal::WalConfig;

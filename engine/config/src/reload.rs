@@ -13,7 +13,7 @@ use super::{
 
 impl Key {
     /// Whether a reload applies a change of it.
-    pub fn is_reloadable(&self) -> bool {
+    pub(crate) fn is_reloadable(&self) -> bool {
         self.reloads || matches!(self.section, CREDENTIALS | SHARES | WARM_RULES)
     }
 }

@@ -97,11 +97,11 @@ mod stores;
 mod telemetry;
 
 pub(crate) use catalogs::*;
-pub use clients::*;
+pub(crate) use clients::*;
 pub use durable::*;
 pub use lakehouse::*;
 pub use listeners::*;
-pub use origins::*;
+pub(crate) use origins::*;
 pub use stores::*;
 pub use telemetry::*;
 

@@ -198,12 +198,12 @@ impl Local {
     }
 
     /// Whether a store's node is leaving, and has no clients any more.
-    pub fn has_finished_serving(&self, holder: &Holder) -> bool {
+    pub(crate) fn has_finished_serving(&self, holder: &Holder) -> bool {
         self.stage_of(holder) >= Some(Stage::Finished)
     }
 
     /// Whether enough members that are not leaving exist for a term of a named log.
-    pub fn can_hand_over(&self, log: &LogEntry) -> bool {
+    pub(crate) fn can_hand_over(&self, log: &LogEntry) -> bool {
         let placement = self.node.fleet().placement(&self.view(), Stage::Draining);
         let ranked = placement.directory.ranked(0).into_iter();
         let staying = ranked.filter(|node| node.is_responsive && !node.is_draining).count();

@@ -6,7 +6,7 @@ mod digest;
 mod listing;
 mod origin;
 
-pub use listing::{Listed, decode_name};
+pub use listing::decode_name;
 pub(crate) use origin::is_rate_limited;
 
 use std::rc::Rc;
@@ -63,7 +63,7 @@ pub struct Object {
 
 /// The ETag, in quotes, that a PUT of this content gets from an origin that has passed a policy's probe.
 /// The bucket of a named log need not have passed that one.
-pub fn etag_of(content: impl AsRef<[u8]>) -> String {
+pub(crate) fn etag_of(content: impl AsRef<[u8]>) -> String {
     format!("\"{}\"", checksum(Algorithm::Md5, content.as_ref()).hex())
 }
 

@@ -31,7 +31,7 @@ pub(crate) use close_named::Closer;
 pub(crate) use deposit::{Deposits, FinalCopy};
 pub use layout::LayoutError;
 pub(crate) use layout::LayoutKeeper;
-pub use links::BrokenLink;
+pub(crate) use links::BrokenLink;
 pub(crate) use links::{LinkHealth, Links};
 pub use loss::Remains;
 pub(crate) use loss::RollCalls;

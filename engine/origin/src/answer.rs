@@ -21,7 +21,7 @@ use super::meter::BodyMeter;
 use super::scheduler::Place;
 
 /// The most parts of a response body that are queued for its reader.
-pub const BODY_PARTS_MAX: usize = 4;
+pub(crate) const BODY_PARTS_MAX: usize = 4;
 /// The maximum size of one part.
 pub const BODY_PART_BYTES_MAX: usize = 256 * 1024;
 

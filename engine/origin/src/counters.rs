@@ -34,7 +34,7 @@ pub enum OriginOperation {
 }
 
 /// Every operation, in the order of its discriminant.
-pub const OPERATIONS: [OriginOperation; 7] = [
+pub(crate) const OPERATIONS: [OriginOperation; 7] = [
     OriginOperation::GetObject,
     OriginOperation::HeadObject,
     OriginOperation::List,

@@ -8,14 +8,14 @@ use super::{BoxFuture, Origin, OriginCounters, OriginRequest, OriginResult};
 
 /// An origin whose responses are delayed.
 #[derive(Debug)]
-pub struct Latency<O> {
+pub(crate) struct Latency<O> {
     origin: Arc<O>,
     first_byte: Duration,
 }
 
 impl<O: Origin> Latency<O> {
     /// Delays each request to `origin` by `first_byte`.
-    pub fn new(origin: Arc<O>, first_byte: Duration) -> Latency<O> {
+    pub(crate) fn new(origin: Arc<O>, first_byte: Duration) -> Latency<O> {
         Latency { origin, first_byte }
     }
 }

@@ -32,28 +32,25 @@ pub mod tls_socket;
 mod vended;
 
 pub use ambiguity::{AmbiguityScan, is_ambiguous};
-pub use answer::{
-    AnswerBody, AnswerSender, BODY_PART_BYTES_MAX, BODY_PARTS_MAX, OriginAnswer, ReceiverGone,
-    is_token_error,
-};
+pub(crate) use answer::BODY_PARTS_MAX;
+pub use answer::{AnswerBody, AnswerSender, BODY_PART_BYTES_MAX, OriginAnswer, is_token_error};
 pub use build::{OriginSetupError, build, build_one};
 pub use counters::{
-    LATENCY_BOUNDS_MICROS, OPERATIONS, OperationSnapshot, OriginCounters, OriginOperation,
-    OriginSnapshot,
+    LATENCY_BOUNDS_MICROS, OperationSnapshot, OriginCounters, OriginOperation, OriginSnapshot,
 };
 pub use credentials::{Credentials, ProfileAddress, fetch_own_key};
 pub use error::OriginError;
-pub use latency::Latency;
+pub(crate) use latency::Latency;
 pub use listing::{ListEntry, ListPage};
 pub use local_directory::LocalDirectory;
-pub use observed::Observed;
+pub(crate) use observed::Observed;
 pub use port::ShardPort;
 pub use port::{
     ORIGIN_IN_FLIGHT_MAX, ORIGIN_QUEUE_MAX, OriginPort, OriginQueue, PortLimits, Replier,
 };
 pub use request::{
     BodyFraming, BodyPart, BodySender, BodyStream, OriginForm, OriginRequest, PayloadHash,
-    REQUEST_PARTS_MAX, RequestBody,
+    RequestBody,
 };
 pub use routes::Routes;
 pub use s3_api::described::{KEPT_HEADERS, METADATA_BYTES_MAX};

@@ -12,7 +12,7 @@ use super::{
 };
 
 /// An origin whose requests are counted.
-pub struct Observed {
+pub(crate) struct Observed {
     origin: Arc<dyn Origin>,
     counters: Arc<OriginCounters>,
     clock: Clock,
@@ -20,7 +20,7 @@ pub struct Observed {
 
 impl Observed {
     /// Wraps `origin` with new counters.
-    pub fn new(origin: Arc<dyn Origin>, clock: Clock) -> Observed {
+    pub(crate) fn new(origin: Arc<dyn Origin>, clock: Clock) -> Observed {
         Observed { origin, counters: Arc::default(), clock }
     }
 }

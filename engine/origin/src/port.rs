@@ -21,7 +21,7 @@ pub const ORIGIN_QUEUE_MAX: usize = 4096;
 pub const ORIGIN_IN_FLIGHT_MAX: usize = 512;
 
 /// The default memory limit for response bodies in flight.
-pub const ORIGIN_BYTES_MAX: u64 = 64 << 20;
+pub(crate) const ORIGIN_BYTES_MAX: u64 = 64 << 20;
 
 /// The limits of a port.
 #[derive(Clone, Copy, Debug)]

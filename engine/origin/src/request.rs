@@ -17,7 +17,7 @@ use super::meter::BodyMeter;
 use super::signer::Signer;
 
 /// The most parts of a request body that are queued between the client's connection and the origin.
-pub const REQUEST_PARTS_MAX: usize = 4;
+pub(crate) const REQUEST_PARTS_MAX: usize = 4;
 
 /// One request. It carries the client's credentials only if the signer is [`Signer::AsSent`].
 #[derive(Debug)]

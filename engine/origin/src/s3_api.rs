@@ -2,17 +2,17 @@
 //! conditions and response rendering. `local_directory` and `cloud` share it. Nothing here accesses
 //! storage.
 
-pub mod body;
-pub mod bucket;
-pub mod call;
-pub mod checksums;
-pub mod condition;
-pub mod copy;
-pub mod delete;
-pub mod described;
-pub mod document;
-pub mod failure;
-pub mod list;
-pub mod multipart;
-pub mod read;
-pub mod xml;
+pub(crate) mod body;
+pub(crate) mod bucket;
+pub(crate) mod call;
+pub(crate) mod checksums;
+pub(crate) mod condition;
+pub(crate) mod copy;
+pub(crate) mod delete;
+pub(crate) mod described;
+pub(crate) mod document;
+pub(crate) mod failure;
+pub(crate) mod list;
+pub(crate) mod multipart;
+pub(crate) mod read;
+pub(crate) mod xml;

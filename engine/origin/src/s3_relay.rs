@@ -38,7 +38,8 @@ use nilas_base::Clock;
 use sha2::{Digest, Sha256};
 use tokio::sync::Semaphore;
 
-pub use aws_host::{AwsHost, DEFAULT_REGION, S3Variant, partition_domain};
+pub(crate) use aws_host::partition_domain;
+pub use aws_host::{AwsHost, DEFAULT_REGION, S3Variant};
 pub(super) use client::PooledClient;
 pub use connector::Connector;
 pub use endpoint::Endpoint;
@@ -110,7 +111,7 @@ impl S3Relay {
     }
 
     /// Signs the node's own object reads with a vended key, if one covers the object.
-    pub fn with_lent(self, vended: VendedKeys) -> S3Relay {
+    pub(crate) fn with_lent(self, vended: VendedKeys) -> S3Relay {
         S3Relay { vended, ..self }
     }
 

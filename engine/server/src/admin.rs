@@ -47,7 +47,7 @@ use nilas_service::tls::CurrentAcceptor;
 use tokio::net::TcpListener;
 
 pub use lifecycle::{Lifecycle, Phase};
-pub use listener::{CONNECTION_LIFETIME, CONNECTIONS_MAX};
+pub(crate) use listener::CONNECTIONS_MAX;
 use nilas_cache::metrics::Metrics;
 use nilas_cache::port::purge::PurgePort;
 use nilas_cache::port::read::ReadPort;
@@ -61,20 +61,19 @@ use nilas_service::access::AccessDoor;
 use nilas_tables::Tables;
 use nilas_tables::catalog::Catalogs;
 use nilas_write_back::WriteBack;
-pub use route::refusal;
 
 use crate::node::Node;
-pub use cluster::ClusterView;
+pub(crate) use cluster::ClusterView;
 use configured::Configured;
-pub use configured::ReloadStatus;
+pub(crate) use configured::ReloadStatus;
 use pacer::Pacer;
-pub use query::{CacheCounters, QueryCounters, QueryProcess};
+pub use query::QueryProcess;
 use reachability::Reachability;
 use watchdog::Watchdog;
 
 /// What the pages tell of a node that has started.
 #[derive(Clone)]
-pub struct NodeView {
+pub(crate) struct NodeView {
     /// What the shards count.
     pub metrics: Metrics,
     /// Where the objects are.
@@ -109,7 +108,7 @@ pub struct NodeView {
 
 impl NodeView {
     /// The view of a running node.
-    pub fn of(node: &Node) -> NodeView {
+    pub(crate) fn of(node: &Node) -> NodeView {
         NodeView {
             metrics: node.metrics().clone(),
             origin: Arc::clone(node.origin()),
@@ -202,15 +201,15 @@ impl AdminState {
     }
 
     /// The node has started. Called once.
-    pub fn show(&self, node: NodeView) {
+    fn show_view(&self, node: NodeView) {
         self.pacer.watch(&node.metrics);
         assert!(self.node.set(node).is_ok(), "a node starts once");
     }
 
-    /// Like [`AdminState::show`], and lets the node's clients sign in with their access keys.
-    pub fn show_with_sign_in(&self, node: &Node) {
+    /// Shows a node that has started, and lets its clients sign in with their access keys.
+    pub fn show(&self, node: &Node) {
         self.access.get_or_init(|| node.live_settings().access.clone());
-        self.show(NodeView::of(node));
+        self.show_view(NodeView::of(node));
     }
 }
 

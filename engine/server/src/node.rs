@@ -16,7 +16,7 @@ mod wal;
 mod write_back;
 
 pub use error::StartError;
-pub use live::LiveSettings;
+pub(crate) use live::LiveSettings;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -89,7 +89,7 @@ pub struct Node {
 
 /// What the node tells its shards.
 #[derive(Debug, Default)]
-pub struct Signals {
+pub(crate) struct Signals {
     /// A shard holds a receiver until its listeners are closed.
     stage: watch::Sender<Stage>,
     /// Peers are served from then on.
@@ -259,7 +259,7 @@ impl Node {
     }
 
     /// Counts the failed DNS lookups of `cluster.seeds`.
-    pub fn unresolved_seeds(&self) -> Arc<AtomicU64> {
+    pub(crate) fn unresolved_seeds(&self) -> Arc<AtomicU64> {
         let service = self.live.cluster.as_ref();
         service.map(|service| Arc::clone(&service.failed_lookups)).unwrap_or_default()
     }
@@ -300,7 +300,7 @@ impl Node {
     }
 
     /// Tells what clients read.
-    pub fn tracer(&self) -> &Tracer {
+    pub(crate) fn tracer(&self) -> &Tracer {
         &self.tracer
     }
 

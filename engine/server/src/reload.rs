@@ -13,7 +13,7 @@ use crate::admin::AdminState;
 use crate::node::LiveSettings;
 use crate::startup;
 
-pub use crate::admin::ReloadStatus;
+pub(crate) use crate::admin::ReloadStatus;
 
 /// A change is applied when two polls agree, so that a file being written is not taken for whole.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -17,7 +17,9 @@ pub use exchange::{EXCHANGE_BYTES_MAX, EXCHANGE_QUERY, ExchangeKey, ExchangeRequ
 pub use limits::{Account, LimitNumbers, Limits};
 pub use roster::{Grant, Roster, Unproven};
 pub use scope::{KeysInBody, Mode, Scope, is_administrative};
-pub use scoped::{PrefixGrant, ScopeError, ScopedSession, bearer_string, is_scoped_token};
+pub(crate) use scoped::ScopeError;
+pub use scoped::{PrefixGrant, ScopedSession, bearer_string, is_scoped_token};
 pub use session::{Session, SessionIssuer, is_issued_token};
 pub use system::{SYSTEM_NAMESPACE, SystemFolders};
-pub use table::{TableChecks, VendedTable};
+pub use table::TableChecks;
+pub(crate) use table::VendedTable;

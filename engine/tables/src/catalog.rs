@@ -9,7 +9,7 @@
 
 mod commit;
 mod discovery;
-mod event;
+pub(crate) mod event;
 mod hint;
 mod latest;
 mod peers;
@@ -25,14 +25,13 @@ mod tests;
 mod unmatched;
 mod watcher;
 
-pub use event::{CatalogEvent, TableSeen};
+pub use event::CatalogEvent;
 pub use hint::HintEnd;
-pub use latest::TableFacts;
 use nilas_catalog_client::{client, transport, trouble};
 pub use probe::probe;
 pub use proxy::{
     CommitBarrier, CommitFiles, FileBarrier, ProxyContext, ProxyOutcome, ProxyServer, ProxyStats,
 };
-pub use registry::{Catalogs, EVENTS_WAITING_MAX};
+pub use registry::Catalogs;
 pub use status::{CatalogCount, CatalogSnapshot, TableStatus};
 pub use unmatched::{find_unmatched, log_unmatched};

@@ -25,7 +25,6 @@ use tokio::sync::Semaphore;
 
 pub use publish::PublishError;
 pub use report::{HeatRow, TableHeat};
-pub use residency::{Residency, TableResidency};
 
 use nilas_cache::object::identity::ObjectName;
 use nilas_cache::telemetry::heat_sample::{HeatSample, HeatSamples, OriginUse};

@@ -77,17 +77,17 @@ pub(super) struct Indexer {
 
 /// A shared handle to the latest file index.
 #[derive(Clone)]
-pub struct Latest(Arc<Mutex<Arc<Mapper>>>);
+pub(crate) struct Latest(Arc<Mutex<Arc<Mapper>>>);
 
 impl Latest {
     /// Starts with an empty index.
-    pub fn new(hash: &Arc<PathHash>, footers: &mut FooterCache) -> Latest {
+    pub(crate) fn new(hash: &Arc<PathHash>, footers: &mut FooterCache) -> Latest {
         let mapper = MapperBuilder::new(Arc::clone(hash)).build(footers);
         Latest(Arc::new(Mutex::new(Arc::new(mapper))))
     }
 
     /// Returns the current index.
-    pub fn get(&self) -> Arc<Mapper> {
+    pub(crate) fn get(&self) -> Arc<Mapper> {
         Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 

@@ -21,7 +21,7 @@ mod recheck;
 mod registry;
 mod repairs;
 mod scan;
-pub mod statistics;
+mod statistics;
 mod vended;
 mod warm;
 mod work;
@@ -36,11 +36,12 @@ use nilas_service::settings::{HeatSettings, TablesSettings};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-pub use heat::{
-    HeatCounts, HeatKeeper, HeatRow, PublishError, Residency, TableHeat, TableResidency,
-};
-pub use jobs::{Cause, Job, Jobs, OrderError, PrefetchCounts, WarmOrder};
-pub use registry::{RegisteredTable, Registry, TableId, Warmth};
+pub(crate) use heat::HeatKeeper;
+pub use heat::{HeatRow, PublishError, TableHeat};
+pub(crate) use jobs::Jobs;
+pub use jobs::{Job, OrderError, WarmOrder};
+pub use registry::{RegisteredTable, TableId};
+pub(crate) use registry::{Registry, Warmth};
 pub use vended::VendedKeyUpdater;
 
 use nilas_cache::object::purge_log::{Purge, PurgeScope};

@@ -27,7 +27,7 @@ const PIECES_A_SECOND_MIN: u64 = 16;
 
 /// Why an object was not read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ReadTrouble {
+pub(crate) enum ReadTrouble {
     /// The location is not in a bucket that this node serves.
     Elsewhere,
     /// A permanent failure, with its cause.
@@ -38,7 +38,7 @@ pub enum ReadTrouble {
 
 impl ReadTrouble {
     /// A human-readable error message.
-    pub fn cause(&self) -> &str {
+    pub(crate) fn cause(&self) -> &str {
         match self {
             ReadTrouble::Elsewhere => "the file is not in a bucket that this node serves",
             ReadTrouble::Refused(cause) | ReadTrouble::Later(cause) => cause,
@@ -57,7 +57,7 @@ impl From<ReadError> for ReadTrouble {
 
 /// Which bytes of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Extent {
+pub(crate) enum Extent {
     Whole,
     Range(ByteRange),
     /// The last bytes of an object whose size is unknown.
@@ -66,7 +66,7 @@ pub enum Extent {
 
 impl Extent {
     /// The range, where it is known.
-    pub fn range(self) -> Option<ByteRange> {
+    pub(crate) fn range(self) -> Option<ByteRange> {
         match self {
             Extent::Range(range) => Some(range),
             Extent::Whole | Extent::Last(_) => None,
@@ -86,7 +86,7 @@ impl Extent {
 
 /// The parameters of one read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Piece {
+pub(crate) struct Piece {
     pub extent: Extent,
     /// The offset from which the object is cached as planning metadata, whatever its name.
     pub tail_start: Option<u64>,
@@ -96,11 +96,11 @@ pub struct Piece {
 
 impl Piece {
     /// A whole object that is cached as planning metadata and returned.
-    pub const METADATA: Piece =
+    pub(crate) const METADATA: Piece =
         Piece { extent: Extent::Whole, tail_start: Some(0), gives_bytes: true };
 }
 
-pub struct Reader {
+pub(crate) struct Reader {
     port: ReadPort,
     places: Locations,
     requests_max: usize,
@@ -113,7 +113,7 @@ pub struct Reader {
 
 impl Reader {
     /// Creates a reader with limits on concurrent reads and on origin bytes per second.
-    pub fn new(
+    pub(crate) fn new(
         port: ReadPort,
         places: Locations,
         (requests_max, bytes_per_second): (usize, u64),
@@ -132,7 +132,7 @@ impl Reader {
     }
 
     /// Changes the rate limit for reads that have not been charged yet.
-    pub fn set_bytes_per_second(&self, rate: u64) {
+    pub(crate) fn set_bytes_per_second(&self, rate: u64) {
         self.limiter.bytes_per_second.store(rate, Ordering::Relaxed);
     }
 
@@ -142,12 +142,16 @@ impl Reader {
     }
 
     /// Maps locations to buckets and keys.
-    pub fn places(&self) -> &Locations {
+    pub(crate) fn places(&self) -> &Locations {
         &self.places
     }
 
     /// Reads a piece of an object. The rate limit is charged afterwards, because the size may be unknown.
-    pub async fn read(&self, location: &str, piece: Piece) -> Result<ReadResponse, ReadTrouble> {
+    pub(crate) async fn read(
+        &self,
+        location: &str,
+        piece: Piece,
+    ) -> Result<ReadResponse, ReadTrouble> {
         let (bucket, key) = self.object(location)?;
         let _permit = self.permits.acquire().await.expect("it is never closed");
         self.limiter.wait().await;
@@ -157,7 +161,7 @@ impl Reader {
     }
 
     /// Splits a data range into the pieces that [`Reader::preload`] takes.
-    pub fn pieces(&self, range: ByteRange) -> impl Iterator<Item = ByteRange> + use<> {
+    pub(crate) fn pieces(&self, range: ByteRange) -> impl Iterator<Item = ByteRange> + use<> {
         let even = self.limiter.rate() / PIECES_A_SECOND_MIN;
         let unit: u64 = 1 << even.clamp(DATA_SECTOR_BYTES, PIECE_BYTES_MAX).ilog2();
         let starts = (range.start / unit..range.end.div_ceil(unit)).map(move |index| index * unit);
@@ -167,7 +171,7 @@ impl Reader {
     /// Loads a piece of a file's data into the cache, where it is protected until it is read. Returns the number of
     /// bytes that were missing. Before those are requested, the read yields to clients and is charged to the rate
     /// limit.
-    pub async fn preload(
+    pub(crate) async fn preload(
         &self,
         location: &str,
         file_bytes: u64,
@@ -208,7 +212,7 @@ impl Reader {
     }
 
     /// The parts of a range of an object that the node holds.
-    pub async fn resident(
+    pub(crate) async fn resident(
         &self,
         location: &str,
         range: ByteRange,
@@ -239,7 +243,7 @@ impl Reader {
     }
 
     /// Makes the next read of an object revalidate it with the origin.
-    pub async fn revalidate(&self, location: &str) -> Result<(), ReadTrouble> {
+    pub(crate) async fn revalidate(&self, location: &str) -> Result<(), ReadTrouble> {
         let name = self.object(location)?;
         retry_while_busy(|| self.port.forget(name)).await
     }
@@ -253,7 +257,7 @@ impl Reader {
     }
 
     /// Marks an object to be evicted before others.
-    pub async fn demote(&self, location: &str) {
+    pub(crate) async fn demote(&self, location: &str) {
         if let Ok(name) = self.object(location) {
             // If this fails, the normal eviction policy applies.
             let _ = retry_while_busy(|| self.port.demote(name)).await;

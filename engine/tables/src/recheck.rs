@@ -118,7 +118,7 @@ impl Recheck {
     }
 
     /// Makes the next read of each location revalidate it with the origin.
-    pub fn revalidate<L: IntoIterator<Item: AsRef<str>>>(
+    pub(crate) fn revalidate<L: IntoIterator<Item: AsRef<str>>>(
         &self,
         locations: L,
     ) -> impl Future<Output = ()> + use<'_, L> {

@@ -19,7 +19,7 @@ use super::statistics::VectorIndex;
 /// The memory for metadata that waits to be parsed, in KiB. Metadata that does not fit is read from its location.
 const WAITING_KIB_MAX: usize = 64 << 10;
 /// The number of failures of one table that are listed individually.
-pub const FAILURES_SHOWN_MAX: usize = 16;
+pub(crate) const FAILURES_SHOWN_MAX: usize = 16;
 
 /// A table of a catalog.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -72,7 +72,7 @@ pub struct Waiting {
 }
 
 /// A sequence number for loaded states. It is shared by all tables and starts at one.
-pub type Generation = u64;
+pub(crate) type Generation = u64;
 
 /// How far a table has been warmed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -166,7 +166,7 @@ impl Registry {
     }
 
     /// Stores a catalog update. If the table is new, returns the receiver of its updates.
-    pub fn put_news(
+    pub(crate) fn put_news(
         &self,
         id: &TableId,
         location: &str,
@@ -206,7 +206,7 @@ impl Registry {
 
     /// Like [`Registry::with`], but only if the entry belongs to this channel, and not to a newer table of the same
     /// name.
-    pub fn with_own<T>(
+    pub(crate) fn with_own<T>(
         &self,
         id: &TableId,
         news: &watch::Receiver<Option<News>>,
@@ -218,12 +218,12 @@ impl Registry {
     }
 
     /// Allocates the generation of a newly loaded state.
-    pub fn next_generation(&self) -> Generation {
+    pub(crate) fn next_generation(&self) -> Generation {
         self.generations.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     /// Notifies the indexer that states or footers have changed.
-    pub fn tell_changed(&self) {
+    pub(crate) fn tell_changed(&self) {
         self.changed.notify_one();
     }
 
@@ -233,7 +233,7 @@ impl Registry {
     }
 
     /// Notifies the warmer that a new index has been published, or that warming progress was reset.
-    pub fn tell_indexed(&self) {
+    pub(crate) fn tell_indexed(&self) {
         self.indexed.notify_one();
     }
 

@@ -84,7 +84,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::catalog::TableSeen;
+    use crate::catalog::event::TableSeen;
 
     const NOW: UnixMillis = UnixMillis(1000);
 

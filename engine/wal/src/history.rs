@@ -5,9 +5,6 @@ use std::cmp::Ordering;
 
 use crate::name::Lsn;
 
-/// The longest history file that is read. Each line takes about 60 bytes.
-pub const HISTORY_BYTES_MAX: usize = 1 << 20;
-
 /// A timeline and its ancestors.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct History {

@@ -35,10 +35,8 @@ mod write;
 pub use commit::Commit;
 pub use departure::Afterwards;
 pub use handle::WriteBack;
-pub use loss::LossForecast;
-pub use status::{
-    Hold, HoldKind, LogStatus, Metrics, PolicyStatus, Shortfall, Status, StoreStatus, SyncLatency,
-};
+pub(crate) use loss::LossForecast;
+pub use status::{Metrics, Status};
 pub use unconfigured::start_unconfigured;
 
 use std::time::Duration;

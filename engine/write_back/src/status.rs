@@ -5,8 +5,8 @@ mod redundancy;
 mod report;
 
 pub(crate) use logs::count_logs;
-pub use logs::{LogStatus, Shortfall};
-pub use report::{Hold, HoldKind};
+pub(crate) use logs::{LogStatus, Shortfall};
+pub(crate) use report::{Hold, HoldKind};
 pub(crate) use report::{is_own_backlog_complete, report};
 
 use std::time::Duration;

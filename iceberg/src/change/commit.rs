@@ -103,7 +103,7 @@ impl Shown {
 }
 
 /// A commit for each snapshot that is in `new` and not in `old`, oldest first.
-pub fn commits(old: &TableState, new: &TableState) -> Vec<Commit> {
+pub(crate) fn commits(old: &TableState, new: &TableState) -> Vec<Commit> {
     let known: HashSet<i64> = old.metadata().snapshots.iter().map(|snapshot| snapshot.id).collect();
     let snapshots = &new.metadata().snapshots;
     let mut fresh: Vec<&Snapshot> =

@@ -12,7 +12,7 @@ use super::{Footer, RowGroup, TRAILER_BYTES};
 
 /// A thousand columns by a thousand row groups. Limits the memory that a malicious 64 MiB footer of
 /// tiny chunks can consume.
-pub const CHUNKS_MAX: usize = 1 << 20;
+pub(crate) const CHUNKS_MAX: usize = 1 << 20;
 
 /// Decodes the metadata of a file whose footer begins at `footer_start`.
 pub(super) fn decode(

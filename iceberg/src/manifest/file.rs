@@ -240,7 +240,7 @@ impl Manifest {
     }
 
     /// How many entries have each status: existing, added, deleted.
-    pub fn status_counts(&self) -> [u64; 3] {
+    pub(crate) fn status_counts(&self) -> [u64; 3] {
         let mut counts = [0; 3];
         for packed in &self.files {
             counts[packed.status as usize] += 1;

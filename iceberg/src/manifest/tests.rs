@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 use apache_avro::{Codec, DeflateSettings, ZstandardSettings};
 
+use super::list::ManifestContent;
+use super::partition::PartitionValue;
 use super::sample::{SampleFile, SampleListed, SampleManifest, write_list};
 use super::*;
 use crate::fault::Fault;

@@ -54,6 +54,7 @@ impl FooterTable {
         used.map(|placed| placed.id)
     }
 
+    #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         self.footers.len()
     }

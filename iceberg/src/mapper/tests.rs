@@ -10,6 +10,7 @@ use std::thread;
 use nilas_base::{ByteRange, Rng};
 use proptest::prelude::*;
 
+use super::packed::Overlap;
 use super::*;
 use crate::footer::{Column, Footer, FooterRead, Part, RowGroup, Span, read_footer};
 use model::{Model, random_footer};

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use nilas_iceberg::catalog::TableName;
 use nilas_service::access::PrefixGrant;
 
@@ -45,11 +44,5 @@ impl Catalog {
             grants: entry.grants(),
         });
         Ok(tables.collect())
-    }
-
-    /// A table's current metadata file. It fails if the table is missing or damaged.
-    pub async fn metadata_json(&self, name: &TableName) -> Result<Bytes, String> {
-        let read = async { self.files.of(self.state.current().await?.table(name)?).await };
-        read.await.map(|file| file.json.clone()).map_err(|error| error.message)
     }
 }

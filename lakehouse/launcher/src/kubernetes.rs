@@ -24,14 +24,14 @@ use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
 use self::api::{Api, text};
-pub use self::handle::Handle;
+pub(crate) use self::handle::Handle;
 use self::manifest::{DEPLOYMENT_LABEL, INSTALLATION_LABEL, PROCESS_LABEL, RUN_LABEL};
 pub use self::parent::run_parent;
-pub use self::pod::Pod;
+pub(crate) use self::pod::Pod;
 use crate::{Spec, Usage};
 
 /// Where the Nilas image has the program that launches Pods.
-pub const PROGRAM: &str = "/usr/local/bin/nilas-platform";
+pub(crate) const PROGRAM: &str = "/usr/local/bin/nilas-platform";
 /// The argument with which that program must call [`run_parent`].
 pub const PARENT_COMMAND: &str = "pod";
 /// How long a Pod may take to start. It is enough for an autoscaler to add a node.

@@ -45,9 +45,9 @@ use tokio::sync::{Mutex, Notify, OnceCell};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::Instant;
 
-pub use self::handle::Handle;
+pub(crate) use self::handle::Handle;
 use self::handle::Shared;
-pub use self::home::Home;
+pub(crate) use self::home::Home;
 pub use self::parent::run_parent;
 use self::plan::Plan;
 use self::ports::Ports;

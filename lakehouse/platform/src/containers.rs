@@ -10,11 +10,11 @@
 
 mod controller;
 mod fleet;
-pub mod gateway;
+pub(crate) mod gateway;
 mod health;
 mod home;
-pub mod launch;
-pub mod metrics;
+pub(crate) mod launch;
+pub(crate) mod metrics;
 mod peak;
 mod replica;
 mod scaling;
@@ -33,13 +33,13 @@ use tokio_util::sync::CancellationToken;
 
 use self::fleet::Mode;
 use self::service::Service;
-pub use self::service::{Lease, Refusal};
-pub use self::status::routes;
+pub(crate) use self::service::{Lease, Refusal};
+pub(crate) use self::status::routes;
 use crate::shared::Context;
 use crate::shared::services::Revisions;
 
 /// The containers of this process. It has some only while it is the leader.
-pub struct Containers {
+pub(crate) struct Containers {
     context: Arc<Context>,
     term: Mutex<Option<Term>>,
     sockets: gateway::Sockets,
@@ -62,7 +62,7 @@ impl Deref for Containers {
 }
 
 impl Containers {
-    pub fn new(context: &Arc<Context>) -> Containers {
+    pub(crate) fn new(context: &Arc<Context>) -> Containers {
         Containers {
             context: Arc::clone(context),
             term: Default::default(),
@@ -72,7 +72,11 @@ impl Containers {
 
     /// Finds a replica for one request, and waits for it to start if need be. It is cancel safe.
     /// `session` is the ID of the replica that has served the client before.
-    pub async fn acquire(&self, name: &str, session: Option<&str>) -> Result<Lease, Refusal> {
+    pub(crate) async fn acquire(
+        &self,
+        name: &str,
+        session: Option<&str>,
+    ) -> Result<Lease, Refusal> {
         let service = match &*self.term() {
             Some(term) => term.services.get(name).cloned().ok_or(Refusal::Unknown)?,
             None => return Err(Refusal::closing()),
@@ -119,7 +123,7 @@ impl Term {
 }
 
 /// Runs the containers until `term` is cancelled and all replicas have ended.
-pub async fn serve(containers: Arc<Containers>, term: CancellationToken) {
+pub(crate) async fn serve(containers: Arc<Containers>, term: CancellationToken) {
     let mut revisions = containers.services.revisions();
     revisions.mark_changed();
     *containers.term() =

@@ -34,8 +34,8 @@ use nilas_http::AdminToken;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub use routes::routes;
-pub use status::write_metrics;
+pub(crate) use routes::routes;
+pub(crate) use status::write_metrics;
 
 use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::logins::{find, is_live, unknown};
@@ -46,7 +46,7 @@ use server::Source;
 use slot::{Awake, Phase, Slot, exclusive};
 use status::{Description, describe};
 
-pub struct Databases {
+pub(crate) struct Databases {
     context: Arc<Context>,
     streams: stream::Streams,
     /// By database ID. A database that has never been used in this process has none.
@@ -67,7 +67,7 @@ impl Deref for Databases {
 }
 
 impl Databases {
-    pub fn new(context: &Arc<Context>, admin_token: AdminToken) -> Databases {
+    pub(crate) fn new(context: &Arc<Context>, admin_token: AdminToken) -> Databases {
         Databases {
             context: Arc::clone(context),
             streams: stream::Streams::new(&context.platform, admin_token),
@@ -105,7 +105,7 @@ impl Databases {
 }
 
 /// Runs the databases until the term has ended and all servers have stopped.
-pub async fn serve(databases: Arc<Databases>, term: CancellationToken) {
+pub(crate) async fn serve(databases: Arc<Databases>, term: CancellationToken) {
     databases.term.send_replace(Some(term.clone()));
     let port = async {
         let address = databases.platform.settings.postgres_listen;

@@ -43,7 +43,7 @@ impl Pacer {
 }
 
 /// Starts the task that sends the hints.
-pub fn start(platform: &Platform, catalog: &Catalog, admin_token: AdminToken) {
+pub(crate) fn start(platform: &Platform, catalog: &Catalog, admin_token: AdminToken) {
     // The entry's host can be a load balancer's, so only its path shows that it means this catalog. A hint for
     // another catalog with that path only makes the node look.
     let mut entries = platform.config.catalogs.clone();

@@ -24,15 +24,15 @@ use nilas_http::AdminToken;
 use tokio::sync::OnceCell;
 
 use self::record::{Figures, Record};
-pub use self::scheduler::run;
-pub use self::status::{routes, write_metrics};
+pub(crate) use self::scheduler::run;
+pub(crate) use self::status::{routes, write_metrics};
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::holds::{DailyPass, Holds};
 use crate::shared::id::random_id;
 use crate::shared::platform::Platform;
 use crate::shared::tables::{TableName, Tables};
 
-pub struct Maintenance {
+pub(crate) struct Maintenance {
     platform: Arc<Platform>,
     /// A process that only serves the catalog need not have a `[[catalog]]` entry.
     tables: Result<Tables>,
@@ -64,7 +64,7 @@ struct State {
 
 impl Maintenance {
     /// Sends no request.
-    pub fn new(
+    pub(crate) fn new(
         platform: &Arc<Platform>,
         holds: Option<Arc<dyn Holds>>,
         admin_token: AdminToken,

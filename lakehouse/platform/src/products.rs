@@ -29,7 +29,7 @@ const NODE_RETRY: Duration = Duration::from_millis(200);
 const REFUSAL_RETRY: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
-pub struct Products {
+pub(crate) struct Products {
     pub context: Arc<Context>,
     pub workers: Arc<Workers>,
     pub containers: Arc<Containers>,
@@ -38,7 +38,7 @@ pub struct Products {
 
 impl Products {
     /// They exist if `platform.postgres` is set.
-    pub async fn new(
+    pub(crate) async fn new(
         platform: &Arc<Platform>,
         admin_token: AdminToken,
     ) -> Result<Option<Products>, Failure> {
@@ -51,7 +51,7 @@ impl Products {
     }
 
     /// Everything under `/v1`.
-    pub fn routes(&self) -> Router {
+    pub(crate) fn routes(&self) -> Router {
         let containers =
             containers::routes(&self.containers).merge(gateway::routes(&self.containers));
         let databases = services::on_leader(&self.context, databases::routes());

@@ -24,7 +24,7 @@ use crate::shared::platform::Platform;
 const OPEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Everything that `platform.listen` serves.
-pub fn all(
+pub(crate) fn all(
     platform: &Arc<Platform>,
     products: Option<Products>,
     maintenance: &Arc<Maintenance>,

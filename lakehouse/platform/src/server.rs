@@ -37,7 +37,7 @@ them all. It uses [[catalog]], [[credentials]], [auth], [tls], [log], query.node
 ";
 
 /// Does what the command line asks.
-pub fn run() -> ExitCode {
+pub(crate) fn run() -> ExitCode {
     Program::new("nilas-platform", VERSION, USAGE, &["platform"]).run(start)
 }
 

@@ -1,31 +1,31 @@
 //! What workers, containers and databases have in common: the registry, Postgres, the runner, logs and the election.
 //! [`Context`] holds its state. Nothing here imports one of the products.
 
-pub mod caller;
-pub mod cloud_event;
-pub mod credentials;
-pub mod document;
-pub mod error;
-pub mod harness;
-pub mod holds;
-pub mod id;
-pub mod lake;
-pub mod logins;
-pub mod logs;
-pub mod mutation;
-pub mod platform;
-pub mod pods;
-pub mod postgres;
-pub mod record;
-pub mod registry;
-pub mod request;
-pub mod runner;
-pub mod schedule;
-pub mod sdk;
-pub mod semaphores;
-pub mod services;
-pub mod supervisor;
-pub mod tables;
+pub(crate) mod caller;
+pub(crate) mod cloud_event;
+pub(crate) mod credentials;
+pub(crate) mod document;
+pub(crate) mod error;
+pub(crate) mod harness;
+pub(crate) mod holds;
+pub(crate) mod id;
+pub(crate) mod lake;
+pub(crate) mod logins;
+pub(crate) mod logs;
+pub(crate) mod mutation;
+pub(crate) mod platform;
+pub(crate) mod pods;
+pub(crate) mod postgres;
+pub(crate) mod record;
+pub(crate) mod registry;
+pub(crate) mod request;
+pub(crate) mod runner;
+pub(crate) mod schedule;
+pub(crate) mod sdk;
+pub(crate) mod semaphores;
+pub(crate) mod services;
+pub(crate) mod supervisor;
+pub(crate) mod tables;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -53,7 +53,7 @@ const SLEEP_STEP_MAX: Duration = Duration::from_secs(60);
 const SECRET_BYTES_MAX: usize = 64 << 10;
 
 /// Each product dereferences to it. It exists if `platform.postgres` is set.
-pub struct Context {
+pub(crate) struct Context {
     pub platform: Arc<Platform>,
     pub runner: runner::Runner,
     pub pods: pods::Pods,
@@ -88,7 +88,7 @@ impl<T: Deref<Target = Context> + Send + Sync> HasContext for T {
 
 impl Context {
     /// It does not wait for Postgres.
-    pub async fn new(
+    pub(crate) async fn new(
         platform: &Arc<Platform>,
         activate: registry::Activate,
     ) -> Result<Option<Arc<Context>>, Failure> {
@@ -112,7 +112,7 @@ impl Context {
 
     /// Runs `step` until shutdown: at once, after the time that it returns, when `topic` is notified, and after each
     /// reconnect. `what` names the work in the log.
-    pub async fn repeat<F>(&self, what: &str, topic: &str, mut step: impl FnMut() -> F)
+    pub(crate) async fn repeat<F>(&self, what: &str, topic: &str, mut step: impl FnMut() -> F)
     where
         F: Future<Output = Result<Option<Duration>>>,
     {
@@ -142,7 +142,7 @@ impl Context {
     }
 
     /// Sleeps for `pause`, or for ever.
-    pub async fn sleep(&self, pause: Option<Duration>) {
+    pub(crate) async fn sleep(&self, pause: Option<Duration>) {
         let Some(pause) = pause else { return std::future::pending().await };
         let began = self.platform.clock.wall();
         let mut left = pause;
@@ -155,7 +155,7 @@ impl Context {
     }
 
     /// The current value of a secret, without a byte order mark and final line breaks.
-    pub async fn secret(&self, name: &str) -> Result<String> {
+    pub(crate) async fn secret(&self, name: &str) -> Result<String> {
         let refuse = |why: &str| ErrorKind::InvalidInput.error(format!("the secret {name} {why}"));
         let Some(directory) = &self.platform.settings.secrets_path else {
             return Err(refuse("needs a directory; set platform.secrets_path"));

@@ -21,13 +21,13 @@ use std::sync::Arc;
 use axum::Router;
 use tokio::task::JoinSet;
 
-pub use self::activate::ACTIVATE;
+pub(crate) use self::activate::ACTIVATE;
 pub(crate) use self::jobs::metrics::write as write_metrics;
 pub(crate) use self::restores::record_stop;
 use crate::shared::Context;
 use crate::shared::holds::DailyPass;
 
-pub struct Workers {
+pub(crate) struct Workers {
     context: Arc<Context>,
     feed: feed::Feed,
     continuity: restores::Continuity,
@@ -44,7 +44,7 @@ impl Deref for Workers {
 }
 
 impl Workers {
-    pub fn new(context: &Arc<Context>) -> Workers {
+    pub(crate) fn new(context: &Arc<Context>) -> Workers {
         let feed = feed::Feed::new(&context.tables);
         Workers {
             context: Arc::clone(context),
@@ -56,7 +56,7 @@ impl Workers {
     }
 }
 
-pub fn routes() -> Router<Arc<Workers>> {
+pub(crate) fn routes() -> Router<Arc<Workers>> {
     check::routes()
         .merge(events::routes())
         .merge(feed::routes())
@@ -69,7 +69,11 @@ pub fn routes() -> Router<Arc<Workers>> {
 }
 
 /// Starts the background tasks, which end at shutdown.
-pub fn spawn(workers: &Arc<Workers>, maintenance: Arc<dyn DailyPass>, tasks: &mut JoinSet<()>) {
+pub(crate) fn spawn(
+    workers: &Arc<Workers>,
+    maintenance: Arc<dyn DailyPass>,
+    tasks: &mut JoinSet<()>,
+) {
     tasks.spawn(feed::run(workers.clone()));
     tasks.spawn(subscribers::catch_up::run(workers.clone()));
     tasks.spawn(queues::run(workers.clone()));

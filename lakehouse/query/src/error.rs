@@ -11,7 +11,7 @@ use nilas_http::caller::Unauthenticated;
 use serde::Serialize;
 
 /// The result of everything that can fail a request.
-pub type Result<T, E = QueryError> = std::result::Result<T, E>;
+pub(crate) type Result<T, E = QueryError> = std::result::Result<T, E>;
 
 /// Parts of DataFusion's messages that do not say what to change, and the advice that they get.
 const ADVICE: [(&str, &str); 8] = [

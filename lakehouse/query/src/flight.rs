@@ -23,7 +23,7 @@ use http_body_util::BodyExt;
 use tonic::{Code, Status};
 use tower::ServiceExt;
 
-pub use self::messages::plain;
+pub(crate) use self::messages::plain;
 use self::protocol::Methods;
 use crate::caller::Caller;
 use crate::error::{ErrorKind, QueryError, Result};
@@ -38,7 +38,7 @@ const COMMAND_BYTES_MAX: usize = 3 << 20;
 const ERROR_BYTES_MAX: usize = 2000;
 
 /// The gRPC service, which authenticates each call by itself.
-pub fn routes(service: Arc<Service>) -> Router {
+pub(crate) fn routes(service: Arc<Service>) -> Router {
     Router::new()
         .route("/arrow.flight.protocol.FlightService/{method}", post(serve))
         .with_state(service)

@@ -11,12 +11,12 @@ use datafusion::arrow::array::RecordBatch;
 use datafusion::execution::memory_pool::MemoryReservation;
 use nilas_search::graph::{Direction, Node, Traversal, TraversalError};
 
-pub use self::ids::{Id, IdKind};
+pub(crate) use self::ids::{Id, IdKind};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::search::{Filter, Source};
 
 /// A traversal whose arguments have been checked. Columns are indexes into those of the table.
-pub struct Request {
+pub(crate) struct Request {
     /// The source and the target column.
     pub endpoints: [usize; 2],
     /// The kind of both.
@@ -34,7 +34,7 @@ pub struct Request {
 }
 
 /// What a traversal finds.
-pub enum Goal {
+pub(crate) enum Goal {
     /// The `columns` of the edges of `nodes`.
     Neighbors { nodes: Vec<Id>, columns: Vec<usize> },
     /// The other nodes within `hops` of `nodes`.
@@ -44,7 +44,7 @@ pub enum Goal {
 }
 
 /// The result of a traversal.
-pub struct Traversed {
+pub(crate) struct Traversed {
     /// The rows, in [`Request::schema`].
     pub rows: RecordBatch,
     /// Whether the limit has cut them.

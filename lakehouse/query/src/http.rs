@@ -6,7 +6,7 @@ mod ingest;
 mod maintenance;
 mod metrics;
 mod queries;
-pub mod response;
+pub(crate) mod response;
 mod statement;
 mod tables;
 
@@ -25,7 +25,7 @@ use crate::error::{ErrorKind, QueryError, Result};
 use crate::service::Service;
 
 /// The routes that plan and run queries, Flight SQL included.
-pub fn query_routes(service: &Arc<Service>) -> Router {
+pub(crate) fn query_routes(service: &Arc<Service>) -> Router {
     Router::new()
         .route("/v1/query", post(statement::run))
         .merge(maintenance::routes())
@@ -40,7 +40,7 @@ pub fn query_routes(service: &Arc<Service>) -> Router {
 }
 
 /// The routes that must respond however busy the queries are. None of them computes for long.
-pub fn control_routes(service: &Arc<Service>, admin_token: AdminToken) -> Router {
+pub(crate) fn control_routes(service: &Arc<Service>, admin_token: AdminToken) -> Router {
     Router::new()
         .route("/v1/queries", get(queries::list))
         .route("/v1/queries/{id}", delete(queries::cancel))

@@ -36,15 +36,15 @@ use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, TryStreamExt};
 use serde::Serialize;
 
-pub use self::defaults::table_columns;
+pub(crate) use self::defaults::table_columns;
 use self::input::Input;
-pub use self::json::json_rows;
-pub use self::json::value::not_finite;
+pub(crate) use self::json::json_rows;
+pub(crate) use self::json::value::not_finite;
 use self::options::Format;
-pub use self::options::{Options, Parameters};
+pub(crate) use self::options::{Options, Parameters};
 use self::source::{Goal, Source};
-pub use self::spool::{Spool, SpoolWriter};
-pub use self::upload::Body;
+pub(crate) use self::spool::{Spool, SpoolWriter};
+pub(crate) use self::upload::Body;
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{Access, Freshness, NamespaceChange, Table, TableName};
 use crate::service::Query;
@@ -60,7 +60,7 @@ const SHOWN_CHARACTERS_MAX: usize = 80;
 const EMPTY_FILE: &str = "the file is empty, so nothing was loaded";
 
 /// A committed load.
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// The commit.
     pub written: WriteResult,
     /// Whether this request created the table.
@@ -73,7 +73,7 @@ pub struct Outcome {
 
 /// How a file was read, whether by detection or by option. Of several files, it describes the first.
 #[derive(Clone, Default, Serialize)]
-pub struct Detected {
+pub(crate) struct Detected {
     format: Format,
     /// The number of files that were read from a bucket.
     #[serde(skip_serializing_if = "Option::is_none")]

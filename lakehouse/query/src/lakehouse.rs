@@ -37,21 +37,21 @@ use nilas_config::Config;
 use nilas_http::{Hints, Transport};
 use nilas_service::settings::Prefetch;
 
-pub use bucket::Bucket;
-pub use cache::CacheStatistics;
-pub use change::{CommitOutcome, NamespaceChange};
+pub(crate) use bucket::Bucket;
+pub(crate) use cache::CacheStatistics;
+pub(crate) use change::{CommitOutcome, NamespaceChange};
 pub(crate) use column_cache::{ChunkKey, ColumnCache, FileIdentity, Fill};
-pub use creation::LAST_ADDED;
-pub use derived::digest;
-pub use journal::JournalEntry;
-pub use listing::{RelationKind, unless_hidden, unless_unreadable};
-pub use name::{NameDefaults, TableName};
-pub use new_file::NewFile;
-pub use schema_history::{avro_name, may_have_false_nulls, promote, schemas_newest_first};
-pub use store::{is_missing_file, is_stale_read};
-pub use table::Table;
+pub(crate) use creation::LAST_ADDED;
+pub(crate) use derived::digest;
+pub(crate) use journal::JournalEntry;
+pub(crate) use listing::{RelationKind, unless_hidden, unless_unreadable};
+pub(crate) use name::{NameDefaults, TableName};
+pub(crate) use new_file::NewFile;
+pub(crate) use schema_history::{avro_name, may_have_false_nulls, promote, schemas_newest_first};
+pub(crate) use store::{is_missing_file, is_stale_read};
+pub(crate) use table::Table;
 pub(crate) use transaction::TableChange;
-pub use view::{DIALECT, SourceFields, ViewDefinition};
+pub(crate) use view::{DIALECT, SourceFields, ViewDefinition};
 
 use crate::caller::{Caller, Keys};
 use crate::error::{ErrorKind, Result};
@@ -63,7 +63,7 @@ use table_cache::{CatalogEntry, TableCache};
 
 /// What a request does with a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
+pub(crate) enum Access {
     /// Reads rows or metadata.
     Read,
     /// Changes rows.
@@ -74,7 +74,7 @@ pub enum Access {
 
 /// Whether a cached response of the catalog may be used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Freshness {
+pub(crate) enum Freshness {
     /// For `query.table_ttl`.
     #[default]
     Cached,
@@ -83,7 +83,7 @@ pub enum Freshness {
 }
 
 /// The configured catalogs and the node that serves their files.
-pub struct Lakehouse {
+pub(crate) struct Lakehouse {
     catalogs: Catalogs,
     authoriser: Authoriser,
     tables: TableCache,
@@ -98,7 +98,7 @@ pub struct Lakehouse {
 
 impl Lakehouse {
     /// Connects to nothing yet. The error names a setting that cannot be used.
-    pub fn new(config: &Config, keys: Arc<Keys>) -> Result<Lakehouse> {
+    pub(crate) fn new(config: &Config, keys: Arc<Keys>) -> Result<Lakehouse> {
         let clock = Clock::system();
         let transport = Transport::new().map_err(|cause| ErrorKind::Internal.error(cause))?;
         let heat = &config.tables.heat;
@@ -114,18 +114,18 @@ impl Lakehouse {
     }
 
     /// The names of the catalogs, in the order of the configuration.
-    pub fn catalogs(&self) -> Vec<String> {
+    pub(crate) fn catalogs(&self) -> Vec<String> {
         self.catalogs.names()
     }
 
     /// Checks that a catalog has accepted a caller's bearer token within `query.table_ttl`. Without this, any text
     /// would pass for a token in a request that loads no table. Node credentials always pass.
-    pub async fn verify(&self, caller: &Caller) -> Result<()> {
+    pub(crate) async fn verify(&self, caller: &Caller) -> Result<()> {
         self.catalogs.verify(caller).await
     }
 
     /// Loads a table, if the caller has that access to it.
-    pub async fn load(
+    pub(crate) async fn load(
         &self,
         caller: &Caller,
         name: &TableName,
@@ -168,12 +168,12 @@ impl Lakehouse {
     }
 
     /// Checks that a node credential may change this table. A catalog's bearer token always passes.
-    pub fn check_writable(&self, caller: &Caller, table: &Table) -> Result<()> {
+    pub(crate) fn check_writable(&self, caller: &Caller, table: &Table) -> Result<()> {
         self.authoriser.check_writable(caller, table)
     }
 
     /// Makes every caller's next load of a table go to the catalog.
-    pub fn invalidate(&self, name: &TableName) {
+    pub(crate) fn invalidate(&self, name: &TableName) {
         self.tables.invalidate(name);
     }
 
@@ -189,7 +189,7 @@ impl Lakehouse {
     }
 
     /// Checks that a caller may direct the files of the table at `table_location`, or of a new one, into a folder.
-    pub fn check_folder(
+    pub(crate) fn check_folder(
         &self,
         caller: &Caller,
         table_location: Option<&str>,
@@ -220,7 +220,7 @@ impl Lakehouse {
     }
 
     /// The counters of the caches `table`, `manifest`, `footer`, `file`, `search` and `column`.
-    pub fn cache_statistics(&self) -> Vec<CacheStatistics> {
+    pub(crate) fn cache_statistics(&self) -> Vec<CacheStatistics> {
         let FileCaches { manifests, footers, files, derived, columns } = &*self.files;
         vec![
             self.tables.statistics(),

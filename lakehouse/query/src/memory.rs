@@ -11,27 +11,27 @@ mod scope;
 mod sizes;
 mod system;
 
-pub use self::accounts::{Account, stalls};
-pub use self::allocator::{Allocator, overflow_to, spills_to_disk};
-pub use self::limits::{cache_room_bytes, configure, count_cached, is_low, refresh};
-pub use self::scope::{follow_tasks, for_cache, unowned};
-pub use self::sizes::{expanded_bytes, rows_within};
-pub use self::system::{STACK_BYTES, count_stacks};
+pub(crate) use self::accounts::{Account, stalls};
+pub(crate) use self::allocator::{Allocator, overflow_to, spills_to_disk};
+pub(crate) use self::limits::{cache_room_bytes, configure, count_cached, is_low, refresh};
+pub(crate) use self::scope::{follow_tasks, for_cache, unowned};
+pub(crate) use self::sizes::{expanded_bytes, rows_within};
+pub(crate) use self::system::{STACK_BYTES, count_stacks};
 use crate::error::Result;
 
 /// Fails if the query that this thread works for has exceeded a memory limit.
-pub fn check() -> Result<()> {
+pub(crate) fn check() -> Result<()> {
     limits::check(accounts::current())
 }
 
 /// [`check`] for a query that is about to allocate `bytes`.
-pub fn expect(bytes: usize) -> Result<()> {
+pub(crate) fn expect(bytes: usize) -> Result<()> {
     limits::enforce(accounts::current(), isize::try_from(bytes).unwrap_or(isize::MAX));
     check()
 }
 
 /// [`check`] for a callback that cannot return an error. `Query::run` catches it.
-pub fn check_or_unwind() {
+pub(crate) fn check_or_unwind() {
     if let Err(error) = check() {
         std::panic::resume_unwind(Box::new(error));
     }

@@ -25,14 +25,14 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitioning};
 
 use self::replacement::replace;
-pub use self::source::{RowSource, SourceExec};
+pub(crate) use self::source::{RowSource, SourceExec};
 use self::statistics::UnfilteredTotals;
 
 type Plan = Arc<dyn ExecutionPlan>;
 type Expression = Arc<dyn PhysicalExpr>;
 
 /// DataFusion's physical optimiser, with the rules that bring in these operators.
-pub fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
+pub(crate) fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let mut rules = PhysicalOptimizer::new().rules;
     for rule in rules.iter_mut().filter(|rule| rule.name() == UnfilteredTotals.name()) {
         *rule = Arc::new(UnfilteredTotals);

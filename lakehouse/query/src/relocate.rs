@@ -21,7 +21,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 type Rules = [[String; 2]];
 
 /// `None` unless the command line asks for this filter.
-pub fn run_if_requested() -> Option<ExitCode> {
+pub(crate) fn run_if_requested() -> Option<ExitCode> {
     let mut arguments = std::env::args_os().skip(1).map(|it| it.to_string_lossy().into_owned());
     if arguments.next()? != "--relocate-deletes" {
         return None;

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use self::cursor::{Cursor, Place};
 pub(crate) use self::delta::delta;
 pub(crate) use self::delta::times::{TimesRequest, times};
-pub use self::page::Page;
+pub(crate) use self::page::Page;
 use self::page::PageBuilder;
 use self::reader::{Part, Reader};
 use crate::error::{ErrorKind, Result};
@@ -29,7 +29,7 @@ const LIMIT_DEFAULT: usize = 1000;
 /// The parameters of a request for rows or for changes.
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct PageRequest {
+pub(crate) struct PageRequest {
     /// Column names, separated by commas, and optionally in double quotes.
     columns: Option<String>,
     /// A SQL condition.

@@ -50,33 +50,33 @@ use datafusion::physical_plan::ExecutionPlan;
 use futures::future::BoxFuture;
 use iceberg::spec::SnapshotRef;
 
-pub use self::conversion::with_positive_nan;
-pub use self::file_rows::FileRows;
-pub use self::journal_table::journal_table;
-pub use self::lineage::lineage_fields;
-pub use self::mapping::NAME_MAPPING_PROPERTY;
+pub(crate) use self::conversion::with_positive_nan;
+pub(crate) use self::file_rows::FileRows;
+pub(crate) use self::journal_table::journal_table;
+pub(crate) use self::lineage::lineage_fields;
+pub(crate) use self::mapping::NAME_MAPPING_PROPERTY;
 pub(crate) use self::metadata_tables::metadata_table;
 pub(crate) use self::plan::{FileTask, LiveFile, plan_files, plan_files_in};
-pub use self::position_deletes::{VECTOR_MAGIC, crc32};
+pub(crate) use self::position_deletes::{VECTOR_MAGIC, crc32};
 pub(crate) use self::reads::{Isolation, Reads, are_same_rows, current_files};
 pub(crate) use self::reused_names::{
     are_alike, doubtful_names, imported_files, name_in_removed_files, replaced_column,
 };
-pub use self::schema::{arrow_schema, arrow_type, children, literal_value};
-pub use self::statistics::value_bytes;
+pub(crate) use self::schema::{arrow_schema, arrow_type, children, literal_value};
+pub(crate) use self::statistics::value_bytes;
 pub(crate) use self::storage::check_format;
-pub use self::version::Version;
+pub(crate) use self::version::Version;
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::Table;
 use crate::service::Query;
 
 /// The location of a row's data file.
-pub const FILE_COLUMN: &str = "_file";
+pub(crate) const FILE_COLUMN: &str = "_file";
 /// A row's position in its data file, from 0.
-pub const POSITION_COLUMN: &str = "_pos";
+pub(crate) const POSITION_COLUMN: &str = "_pos";
 
 /// `name`, with as many further leading underscores as it needs to differ from those of `fields`.
-pub fn unused_name(fields: &[FieldRef], name: &str) -> String {
+pub(crate) fn unused_name(fields: &[FieldRef], name: &str) -> String {
     let mut name = name.to_owned();
     while fields.iter().any(|field| *field.name() == name) {
         name.insert(0, '_');
@@ -86,7 +86,7 @@ pub fn unused_name(fields: &[FieldRef], name: &str) -> String {
 
 /// A table at one snapshot.
 #[derive(Clone)]
-pub struct TableScan {
+pub(crate) struct TableScan {
     /// Weak, because a query may own the stream that owns this scan.
     query: Weak<Query>,
     table: Arc<Table>,
@@ -101,7 +101,11 @@ pub struct TableScan {
 
 impl TableScan {
     /// Resolves `version`. Fails if there is no such snapshot or a column's type is unsupported.
-    pub fn new(query: &Arc<Query>, table: Arc<Table>, version: &Version) -> Result<TableScan> {
+    pub(crate) fn new(
+        query: &Arc<Query>,
+        table: Arc<Table>,
+        version: &Version,
+    ) -> Result<TableScan> {
         let (snapshot, schema) = version.resolve(&table)?;
         if let Some(snapshot) = &snapshot
             && let Some(column) = replaced_column(&table, snapshot, &schema)
@@ -127,32 +131,32 @@ impl TableScan {
     }
 
     /// The table that is read.
-    pub fn table(&self) -> &Arc<Table> {
+    pub(crate) fn table(&self) -> &Arc<Table> {
         &self.table
     }
 
     /// The snapshot that is read, unless the table has none yet.
-    pub fn snapshot(&self) -> Option<&SnapshotRef> {
+    pub(crate) fn snapshot(&self) -> Option<&SnapshotRef> {
         self.snapshot.as_ref()
     }
 
     /// The schema in which it is read.
-    pub fn iceberg_schema(&self) -> &iceberg::spec::SchemaRef {
+    pub(crate) fn iceberg_schema(&self) -> &iceberg::spec::SchemaRef {
         &self.schema
     }
 
     /// The columns that the scan yields.
-    pub fn columns(&self) -> &SchemaRef {
+    pub(crate) fn columns(&self) -> &SchemaRef {
         &self.columns
     }
 
     /// The ID of [`TableScan::snapshot`].
-    pub fn snapshot_id(&self) -> Option<i64> {
+    pub(crate) fn snapshot_id(&self) -> Option<i64> {
         self.snapshot.as_ref().map(|snapshot| snapshot.snapshot_id())
     }
 
     /// Adds [`FILE_COLUMN`] and [`POSITION_COLUMN`] after the table's columns, each under an [`unused_name`].
-    pub fn with_row_ids(self) -> Self {
+    pub(crate) fn with_row_ids(self) -> Self {
         let mut fields = self.columns.fields()[..self.column_count()].to_vec();
         for (name, data_type) in [(FILE_COLUMN, DataType::Utf8), (POSITION_COLUMN, DataType::Int64)]
         {
@@ -162,14 +166,14 @@ impl TableScan {
     }
 
     /// Reads the rows in another schema of the same table.
-    pub fn with_schema(self, schema: iceberg::spec::SchemaRef) -> Result<Self> {
+    pub(crate) fn with_schema(self, schema: iceberg::spec::SchemaRef) -> Result<Self> {
         let has_row_ids = self.has_row_ids();
         let scan = Self { columns: arrow_schema(&schema)?, schema, ..self };
         Ok(if has_row_ids { scan.with_row_ids() } else { scan })
     }
 
     /// Reads exactly these files, each with exactly its deletes.
-    pub fn with_files(self, files: Vec<FileTask>) -> Self {
+    pub(crate) fn with_files(self, files: Vec<FileTask>) -> Self {
         Self { files: Some(Arc::new(files)), ..self }
     }
 
@@ -196,7 +200,11 @@ impl TableScan {
     }
 
     /// The statistics of the files that may match `filters`, for the columns of `projection`.
-    pub async fn estimate(&self, projection: &[usize], filters: &[Expr]) -> Result<Statistics> {
+    pub(crate) async fn estimate(
+        &self,
+        projection: &[usize],
+        filters: &[Expr],
+    ) -> Result<Statistics> {
         let fields = self.schema.as_struct().fields();
         Ok(statistics::of_scan(&self.tasks(filters).await?, fields, &self.columns, projection))
     }

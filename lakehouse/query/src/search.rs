@@ -18,15 +18,15 @@ use datafusion::common::ScalarValue;
 
 pub(crate) use self::background::build_in_background;
 pub(crate) use self::build::{create_index, drop_index};
-pub use self::deferred::{Deferred, Wanted, in_batches};
-pub use self::definition::Definition;
+pub(crate) use self::deferred::{Deferred, Wanted, in_batches};
+pub(crate) use self::definition::Definition;
 pub(crate) use self::nearest::{Request, nearest};
-pub use self::selection::Filter;
-pub use self::source::{Source, parse_name};
-pub use self::vectors::vector_field;
+pub(crate) use self::selection::Filter;
+pub(crate) use self::source::{Source, parse_name};
+pub(crate) use self::vectors::vector_field;
 
 /// A call of a table function whose first argument names a table.
-pub struct Call {
+pub(crate) struct Call {
     /// The function's name.
     pub function: &'static str,
     /// The arguments after the table.

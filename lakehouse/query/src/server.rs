@@ -44,7 +44,7 @@ them all. It uses [[catalog]], [[credentials]], [auth], [tls], [log] and the sec
 ";
 
 /// Does what the command line asks.
-pub fn run() -> ExitCode {
+pub(crate) fn run() -> ExitCode {
     Program::new("nilas-query", VERSION, USAGE, &["query", "search"]).run(start)
 }
 

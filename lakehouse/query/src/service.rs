@@ -29,18 +29,20 @@ use nilas_config::{Config, QueryConfig, SearchConfig};
 use tokio::runtime::Handle;
 
 use self::admission::Admission;
-pub use self::admission::Progress;
-pub use self::control::Control;
-pub use self::dependencies::{true_schema, without_dependencies, without_false_dependencies};
-pub use self::growth::check_growth;
-pub use self::join_keys::add_null_safe_keys;
-pub use self::options::QueryOptions;
-pub use self::query::Query;
-pub use self::search::INDEX_PROPERTY_PREFIX;
+pub(crate) use self::admission::Progress;
+pub(crate) use self::control::Control;
+pub(crate) use self::dependencies::{
+    true_schema, without_dependencies, without_false_dependencies,
+};
+pub(crate) use self::growth::check_growth;
+pub(crate) use self::join_keys::add_null_safe_keys;
+pub(crate) use self::options::QueryOptions;
+pub(crate) use self::query::Query;
+pub(crate) use self::search::INDEX_PROPERTY_PREFIX;
 use self::search::Searches;
 use self::session::Sessions;
-pub use self::spill::limit_batches;
-pub use self::vector_files::VectorFiles;
+pub(crate) use self::spill::limit_batches;
+pub(crate) use self::vector_files::VectorFiles;
 use crate::caller::{Caller, Keys};
 use crate::error::Result;
 use crate::lakehouse::Lakehouse;
@@ -49,7 +51,7 @@ use crate::lakehouse::Lakehouse;
 const MEMORY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state of the process.
-pub struct Service {
+pub(crate) struct Service {
     /// The catalogs and their tables.
     pub lakehouse: Arc<Lakehouse>,
     /// `[query]`.
@@ -72,7 +74,7 @@ pub struct Service {
 
 impl Service {
     /// Fails if a catalog's settings or `query.spill_path` cannot be used.
-    pub fn new(config: &Config, timers: Handle) -> Result<Self> {
+    pub(crate) fn new(config: &Config, timers: Handle) -> Result<Self> {
         let keys = Arc::new(Keys::new(config));
         Ok(Self {
             lakehouse: Arc::new(Lakehouse::new(config, Arc::clone(&keys))?),
@@ -88,18 +90,18 @@ impl Service {
     }
 
     /// Identifies the sender of a request by Signature Version 4, Basic or Bearer.
-    pub fn authenticate(&self, request: &Parts) -> Result<Arc<Caller>> {
+    pub(crate) fn authenticate(&self, request: &Parts) -> Result<Arc<Caller>> {
         Ok(Arc::new(self.keys.authenticate(request, self.clock.wall())?))
     }
 
     /// Identifies the sender of an `Authorization` header with the scheme Basic or Bearer.
-    pub fn authenticate_header(&self, authorization: &str) -> Result<Arc<Caller>> {
+    pub(crate) fn authenticate_header(&self, authorization: &str) -> Result<Arc<Caller>> {
         Ok(Arc::new(self.keys.authenticate_header(authorization)?))
     }
 
     /// Stops the queries that have exceeded a memory limit, so that their clients need not wait for the step that
     /// they are in. The allocator only marks them. Runs until the process ends.
-    pub async fn watch_memory(self: Arc<Self>) {
+    pub(crate) async fn watch_memory(self: Arc<Self>) {
         loop {
             tokio::time::sleep(MEMORY_INTERVAL).await;
             let queries = self.admission.all();
@@ -116,7 +118,7 @@ impl Service {
     }
 
     /// Waits until the caller may run another query. It is listed under `description` until it is dropped.
-    pub async fn begin(
+    pub(crate) async fn begin(
         self: &Arc<Self>,
         caller: Arc<Caller>,
         description: String,

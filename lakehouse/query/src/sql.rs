@@ -21,8 +21,8 @@ use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use futures::FutureExt;
 
 use self::passes::run;
-pub use self::planning::filter::parse_condition;
-pub use self::planning::graph::{TraversalKind, graph_request};
+pub(crate) use self::planning::filter::parse_condition;
+pub(crate) use self::planning::graph::{TraversalKind, graph_request};
 use self::planning::planner::{Parameters, Planner, plan_select};
 use self::rewrites::rewrite::Select;
 use self::statements::parse::{self, Command};
@@ -30,10 +30,10 @@ use self::statements::{catalog, copy, index, vacuum, writes};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, TableName};
 use crate::service::Query;
-pub use crate::type_names::type_name;
+pub(crate) use crate::type_names::type_name;
 
 /// The result of a statement.
-pub struct Output {
+pub(crate) struct Output {
     /// The rows, already guarded by the query's cancellation and time limit.
     pub rows: SendableRecordBatchStream,
     /// The snapshot that a query read of each table; `None` for an empty table.
@@ -43,7 +43,7 @@ pub struct Output {
 }
 
 /// The shape of a statement that has not run.
-pub struct Description {
+pub(crate) struct Description {
     /// The columns of the result.
     pub columns: SchemaRef,
     /// One field for each of `$1`, `$2`...; text where the statement implies no type.

@@ -4,12 +4,12 @@
 use datafusion::arrow::datatypes::{DataType, Field};
 
 /// Stands in for Iceberg's `variant` in a table's columns. No value of it is read or written.
-pub fn variant_type() -> DataType {
+pub(crate) fn variant_type() -> DataType {
     DataType::Struct(vec![Field::new("$variant", DataType::Binary, true)].into())
 }
 
 /// A column's type as SQL spells it, the same for all of Arrow's encodings of it.
-pub fn type_name(kind: &DataType) -> String {
+pub(crate) fn type_name(kind: &DataType) -> String {
     let name = match kind {
         DataType::Int8 => "tinyint",
         DataType::Int16 => "smallint",

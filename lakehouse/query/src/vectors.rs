@@ -84,7 +84,7 @@ struct Api {
 }
 
 /// The operations, which authenticate each request by themselves.
-pub fn routes(service: Arc<Service>) -> Router {
+pub(crate) fn routes(service: Arc<Service>) -> Router {
     let refuse = |name| any(move || async move { failure(unsupported(name)) });
     let mut router = Router::new().route("/tags/{*resource}", refuse("tags"));
     for name in UNSUPPORTED_OPERATIONS {

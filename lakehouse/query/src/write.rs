@@ -58,29 +58,29 @@ use futures::future::BoxFuture;
 use iceberg::spec::{FormatVersion, Transform};
 use nilas_base::HashMap;
 
-pub use self::alter::settings::is_internal_property;
-pub use self::alter::{
+pub(crate) use self::alter::settings::is_internal_property;
+pub(crate) use self::alter::{
     Alteration, ColumnChange, Existing, PartitionChange, Position, Reference, ReferenceKind,
 };
 pub(crate) use self::alter::{alter_table, rename_table};
-pub use self::cast::parse_uuids;
+pub(crate) use self::cast::parse_uuids;
 pub(crate) use self::columns::is_row;
-pub use self::columns::{assign, assign_to, cast, default_value};
+pub(crate) use self::columns::{assign, assign_to, cast, default_value};
 use self::commit::{Statement, Work};
 pub(crate) use self::compaction::{
     Compacted, FileCounts, Unasked, compact_all, compact_due, file_counts, is_automatic, optimize,
 };
 pub(crate) use self::creation::{create_empty, create_filled, create_table, create_with_rows};
-pub use self::defaults::default_literal;
-pub use self::definition::Layout;
-pub use self::fields::{DEPTH_MAX, too_deep};
-pub use self::memory::reservation;
-pub use self::optimize::{Choose, Compaction, is_small};
-pub use self::overwrite::{Scope, ScopeIn};
-pub use self::partition_spec::{PartitionTerm, default_name};
-pub use self::replace::Content;
+pub(crate) use self::defaults::default_literal;
+pub(crate) use self::definition::Layout;
+pub(crate) use self::fields::{DEPTH_MAX, too_deep};
+pub(crate) use self::memory::reservation;
+pub(crate) use self::optimize::{Choose, Compaction, is_small};
+pub(crate) use self::overwrite::{Scope, ScopeIn};
+pub(crate) use self::partition_spec::{PartitionTerm, default_name};
+pub(crate) use self::replace::Content;
 pub(crate) use self::replace::create_or_replace;
-pub use self::schema::{field_type, struct_fields};
+pub(crate) use self::schema::{field_type, struct_fields};
 pub(crate) use self::statistics::{IndexBlob, remove_indexes, store_index, update_metadata};
 pub(crate) use self::vacuum::{Upkeep, expire, preview_vacuum, purge_table, reclaim, vacuum};
 use crate::error::{ErrorKind, Result};
@@ -90,7 +90,7 @@ use crate::service::Query;
 
 /// What a write did.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct WriteResult {
+pub(crate) struct WriteResult {
     /// The rows that were written, changed or compacted. For `VACUUM`, the files that were deleted.
     pub rows: u64,
     /// The new snapshot. A write that changes nothing and has no idempotency key creates none.
@@ -100,7 +100,7 @@ pub struct WriteResult {
 }
 
 /// The table that a request writes to.
-pub struct Target<'a> {
+pub(crate) struct Target<'a> {
     /// The request's caller, limits and idempotency key.
     pub query: &'a Arc<Query>,
     /// The table.
@@ -119,11 +119,11 @@ impl Target<'_> {
 }
 
 /// Produces the rows to write, given the state of the table that the commit is based on.
-pub type Plan<'a> =
+pub(crate) type Plan<'a> =
     &'a (dyn Fn(Arc<Table>) -> BoxFuture<'a, Result<SendableRecordBatchStream>> + Send + Sync);
 
 /// A table to create.
-pub struct TableDefinition {
+pub(crate) struct TableDefinition {
     /// The columns. A field that is not nullable becomes a required column.
     pub schema: SchemaRef,
     /// The source column and transform of each partition field.

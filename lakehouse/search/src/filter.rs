@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use serde_json::{Map, Number, Value};
 
 /// The longest filter. Its depth is bounded by the JSON parser.
-pub const FILTER_BYTES_MAX: usize = 256 << 10;
+pub(crate) const FILTER_BYTES_MAX: usize = 256 << 10;
 
 /// A parsed filter.
 #[derive(Debug)]

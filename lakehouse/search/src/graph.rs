@@ -10,7 +10,7 @@ mod traversal;
 
 pub use self::builder::{EDGES_MAX, GraphBuilder};
 pub use self::paths::Path;
-pub use self::traversal::{Checkpoint, Direction, Reached, Traversal, TraversalError};
+pub use self::traversal::{Direction, Reached, Traversal, TraversalError};
 
 /// A node of one [`Graph`]. Nodes compare as their IDs do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -61,7 +61,7 @@ impl Graph {
     }
 
     /// The number of distinct endpoints.
-    pub fn node_count(&self) -> usize {
+    pub(crate) fn node_count(&self) -> usize {
         self.ids.ends.len()
     }
 

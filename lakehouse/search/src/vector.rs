@@ -20,12 +20,11 @@ mod search;
 mod tests;
 mod vectors;
 
-pub use blob::DamagedIndex;
 pub use build::{Build, BuildError, Built, Progress, build, build_bytes};
 pub use column::{Column, Part};
 pub use exact::{Hit, Nearest};
 pub use index::{Index, Parameters};
-pub use metric::{DIMENSION_MAX, InvalidVector, Metric};
+pub use metric::{DIMENSION_MAX, Metric};
 pub use quantized::Quantized;
 pub use row_set::RowSet;
 pub use search::{Found, Search, SearchError, default_list};

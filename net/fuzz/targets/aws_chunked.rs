@@ -14,7 +14,7 @@ const MODES: [PayloadHash; 3] = [
 ];
 const TRAILER: &str = "x-amz-checksum-crc32";
 
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let [mode, cut, wire @ ..] = data else { return };
     let payload = MODES[usize::from(*mode) % MODES.len()];
     let cut = usize::from(*cut) + 1;

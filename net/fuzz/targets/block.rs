@@ -13,7 +13,7 @@ use nilas_block::format::{
 use nilas_ec::Durability;
 use nilas_ec::store::checksum;
 
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let (folder, id) = (Folder::new("", "disk", 1), ObjectId(2));
     let _ = PackIndex::decode(&folder, id, &sealed(b"NILASBPK", data));
     if let Ok((head, _)) = Head::decode("head", &sealed(b"NILASBHD", data)) {

@@ -6,7 +6,7 @@ use nilas_net::delete_list::{KEYS_MAX, parse_delete_list};
 use nilas_net::percent::{Plus, decode, encode_path, encode_query};
 use nilas_net::query;
 
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     if let Ok(list) = parse_delete_list(data) {
         assert!(list.objects.len() <= KEYS_MAX);
     }

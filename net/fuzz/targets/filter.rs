@@ -3,7 +3,7 @@
 
 use nilas_search::filter::Filter;
 
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let (filter, metadata) = text.split_once('\n').unwrap_or((&text, ""));
     let matches = |text: &str| Filter::parse(text, &[]).ok().map(|it| it.matches(metadata));

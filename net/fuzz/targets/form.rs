@@ -5,7 +5,7 @@ use nilas_net::form::{
     FileError, FormFile, FormParsed, FormProof, LengthRange, boundary, parse_form,
 };
 
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let [split, bytes @ ..] = data else { return };
     let _ = boundary(bytes);
     let whole = parse_form(bytes, "b");

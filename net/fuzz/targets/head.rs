@@ -16,7 +16,7 @@ use nilas_net::{S3Error, query};
 /// Limit on the prefixes checked per input.
 const CUTS_MAX: usize = 64;
 
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     match parse_head(data) {
         Ok(Parsed::Partial) => assert!(data.len() < HEAD_BYTES_MAX),
         Ok(Parsed::Whole(head, length)) => {

@@ -21,7 +21,7 @@ struct Outcome<'a> {
     error: Option<ResponseError>,
 }
 
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     if let Ok(Some((head, used_bytes))) = repair_head(data) {
         assert!(used_bytes <= data.len());
         if let Ok(Some(response)) = parse_response(&head, Method::Get) {

@@ -5,7 +5,7 @@ use nilas_net::nbd::{Command, Export, Negotiation, Refusal, Request, Step, Terms
 
 const EXPORT: Export = Export { size_bytes: 1 << 20, is_read_only: false };
 
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     assert_eq!(serve(data, data.len().max(1), false), serve(data, 3, false));
     // Byte by byte, so that nothing follows STARTTLS too early.
     serve(data, 1, true);

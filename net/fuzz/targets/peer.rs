@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use nilas_net::peer::{DecodeError, Frame, FrameDecoder, PREAMBLE};
 
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let (frames, error) = decode(data, data.len().max(1));
     assert_eq!(decode(data, 7), (frames.clone(), error));
     for frame in frames {

@@ -8,7 +8,7 @@ use nilas_net::sigv4::SigningIdentity;
 
 const NOW: UnixMillis = UnixMillis(1_900_000_000_000);
 
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let at = data.iter().position(|&byte| byte == 0).unwrap_or(data.len());
     let (json, form) = (&data[..at], data.get(at + 1..).unwrap_or_default());
     let policy = Policy::of_json(json);

@@ -6,7 +6,7 @@ use nilas_net::tls::libpq::end_point_hash;
 
 const PASSWORD: &str = "Zq8xW3vK";
 
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let _ = end_point_hash(data);
     let text = String::from_utf8_lossy(data);
     if let Ok(string) = text.parse::<ConnectionString>() {

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use nilas_net::proxy::{PROXY_BLOCK_BYTES_MAX, ProxyParsed, parse_proxy};
 
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let verdict = parse_proxy(data);
     match verdict {
         Ok(ProxyParsed::Whole { source, length }) => {

@@ -7,7 +7,7 @@ use nilas_net::date::{http_date, parse_amz_date, parse_http_date};
 use nilas_net::head::{Parsed, parse_head};
 use nilas_net::range::{Resolved, parse_range};
 
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let [length, header @ ..] = data else { return };
     for length in [u64::from(*length), u64::MAX] {
         assert_eq!(parse_range(header).resolve(length), oracle(header, length));

@@ -32,7 +32,7 @@ impl Credentials for One {
     }
 }
 
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     raw(data);
     round_trip(data);
     link(data);

@@ -21,7 +21,7 @@ const SUPERBLOCK: Superblock = Superblock {
 /// Batches of one page. They follow the superblock and the two tail pages.
 const BATCHES: u64 = 5;
 
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let (lane, mut file) = (SUPERBLOCK.lane(0), formatted(&SUPERBLOCK));
     for sequence in 0..BATCHES {
         let stream = StreamId(sequence % 2);
@@ -65,7 +65,7 @@ fn seal(page: &mut [u8], is_batch: bool) {
 }
 
 /// The file of a new store.
-pub fn formatted(superblock: &Superblock) -> Vec<u8> {
+pub(crate) fn formatted(superblock: &Superblock) -> Vec<u8> {
     let mut file = vec![0; superblock.bytes as usize];
     for (offset, page) in superblock.initial_pages() {
         file[offset as usize..][..page.len()].copy_from_slice(&page);
@@ -74,7 +74,7 @@ pub fn formatted(superblock: &Superblock) -> Vec<u8> {
 }
 
 /// Recovers a lane, and checks that only whole pages of that lane are read.
-pub fn recover(lane: LaneArea, file: &[u8]) -> Recovery {
+pub(crate) fn recover(lane: LaneArea, file: &[u8]) -> Recovery {
     let read = async |range: ByteRange| {
         assert_eq!(range, range.rounded_out(PAGE_BYTES));
         assert!(lane.offset <= range.start && range.end <= lane.file_offset(0) + lane.ring_bytes);
@@ -84,7 +84,7 @@ pub fn recover(lane: LaneArea, file: &[u8]) -> Recovery {
 }
 
 /// The output of a future that never waits.
-pub fn ready<T>(future: impl Future<Output = T>) -> T {
+pub(crate) fn ready<T>(future: impl Future<Output = T>) -> T {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => output,
         Poll::Pending => panic!("reads from memory do not wait"),

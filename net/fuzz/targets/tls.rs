@@ -22,7 +22,7 @@ static ACCEPTOR: LazyLock<Acceptor> = LazyLock::new(|| {
     Acceptor::new(CERTIFICATE, KEY, clients, Clock::system()).expect("a valid pair")
 });
 
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let [flights, cut, input @ ..] = data else { return };
     let piece_bytes = 1 + usize::from(*cut).pow(2);
     if flights % 4 == 3 {

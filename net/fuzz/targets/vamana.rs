@@ -24,7 +24,7 @@ static FILES: LazyLock<[Arc<Vectors>; 2]> = LazyLock::new(|| {
 });
 static BLOB: LazyLock<Vec<u8>> = LazyLock::new(|| index(None).encode());
 
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let mut edited = BLOB.clone();
     for &[low, high, byte] in data.as_chunks::<3>().0 {
         edited[usize::from(u16::from_le_bytes([low, high])) % BLOB.len()] = byte;
@@ -43,7 +43,7 @@ pub fn run(data: &[u8]) {
 }
 
 /// Overwrites the last four bytes with the checksum of the others.
-pub fn seal(blob: &mut [u8]) {
+pub(crate) fn seal(blob: &mut [u8]) {
     if let Some((body, sum)) = blob.split_last_chunk_mut() {
         *sum = (crc_fast::checksum(CrcAlgorithm::Crc32Iscsi, body) as u32).to_le_bytes();
     }

@@ -8,7 +8,7 @@ use nilas_wal::name::{FileName, Lsn, SegmentSize};
 use nilas_wal::protocol::{MESSAGE_BYTES_MAX, Reply, parse};
 use nilas_wal::records::Extent;
 
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let step = data.first().map_or(1, |byte| 1 + usize::from(*byte % 7));
     assert_eq!(messages(data, step), messages(data, data.len().max(1)));
     let text = String::from_utf8_lossy(data);

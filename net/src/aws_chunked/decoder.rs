@@ -98,7 +98,7 @@ pub struct AwsChunkedDecoder {
     /// Data bytes left in the current chunk.
     remaining: u64,
     chunk_bytes: u64,
-    decoded_bytes: u64,
+    pub(super) decoded_bytes: u64,
     verified_bytes: u64,
     decoded_length: u64,
     signing: Option<Signing>,
@@ -164,10 +164,6 @@ impl AwsChunkedDecoder {
     /// The length declared in the request head.
     pub fn decoded_length(&self) -> u64 {
         self.decoded_length
-    }
-
-    pub fn decoded_bytes(&self) -> u64 {
-        self.decoded_bytes
     }
 
     /// Returned bytes whose chunk is complete and, if signed, verified.

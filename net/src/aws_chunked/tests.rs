@@ -3,6 +3,7 @@
 
 use proptest::prelude::*;
 
+use super::decoder::AwsChunkedError;
 use super::*;
 use crate::checksum::{Algorithm, checksum};
 use crate::head::{Parsed, parse_head};
@@ -53,7 +54,7 @@ fn run(
         while let Step::Data(data) = decoder.step(&mut input)? {
             body.extend_from_slice(data);
         }
-        assert!(input.is_empty() && decoder.verified_bytes() <= decoder.decoded_bytes());
+        assert!(input.is_empty() && decoder.verified_bytes() <= decoder.decoded_bytes);
         from = to;
     }
     decoder.finish()?;

@@ -7,7 +7,7 @@ use super::LengthRange;
 use crate::{Code, S3Error};
 
 /// Limit on the bytes after the file, such as submit buttons and the closing delimiter.
-pub const AFTER_FILE_BYTES_MAX: u64 = 64 << 10;
+pub(crate) const AFTER_FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// Streaming parser for the file part of a form.
 #[derive(Debug)]

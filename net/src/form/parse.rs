@@ -8,8 +8,8 @@ use super::{FileStart, FormError, FormHead, FormParsed};
 /// Limit on the bytes before the file: S3's 20 KB of fields, plus their framing.
 pub const FORM_HEAD_BYTES_MAX: usize = 64 << 10;
 /// The limit in RFC 2046.
-pub const BOUNDARY_BYTES_MAX: usize = 70;
-pub const FIELDS_MAX: usize = 256;
+pub(crate) const BOUNDARY_BYTES_MAX: usize = 70;
+pub(crate) const FIELDS_MAX: usize = 256;
 
 /// Extracts the boundary from a `Content-Type` value.
 pub fn boundary(content_type: &[u8]) -> Result<&str, FormError> {

@@ -16,7 +16,7 @@ use crate::{Code, S3Error};
 /// Limit on the base64 policy. It equals S3's limit on all fields together.
 pub const POLICY_BYTES_MAX: usize = 20 << 10;
 /// One condition for each field that a form may have.
-pub const CONDITIONS_MAX: usize = super::FIELDS_MAX;
+pub(crate) const CONDITIONS_MAX: usize = super::FIELDS_MAX;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {

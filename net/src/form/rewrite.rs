@@ -17,7 +17,7 @@ use crate::{Code, S3Error};
 
 /// Lifetime of a generated policy. It is long because an origin may check the policy only after the
 /// whole file has arrived. Only the origin sees the policy.
-pub const POLICY_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const POLICY_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// Fields that are regenerated or dropped instead of forwarded.
 const NOT_FORWARDED: [&str; 9] = [

@@ -13,7 +13,7 @@ use super::{Export, GREETING, REQUEST_BYTES, Request, Violation};
 /// The value of [`Request::flags`] for a write that must be durable when it is acknowledged.
 pub const FLAG_FUA: u16 = FUA;
 /// The length of a simple reply. The data of a successful read follows it.
-pub const REPLY_BYTES: usize = 16;
+pub(crate) const REPLY_BYTES: usize = 16;
 
 /// The client's flags, and the option `GO` for an export.
 pub fn go(name: &str) -> Vec<u8> {

@@ -9,7 +9,7 @@ use super::{Export, Violation};
 /// The server's first bytes: two magic numbers, and the flags `FIXED_NEWSTYLE` and `NO_ZEROES`.
 pub const GREETING: &[u8] = b"NBDMAGICIHAVEOPT\0\x03";
 /// The longest option. Names and queries have at most 4 KiB each.
-pub const OPTION_BYTES_MAX: usize = 16 << 10;
+pub(crate) const OPTION_BYTES_MAX: usize = 16 << 10;
 
 pub(super) const OPTION_MAGIC: u64 = u64::from_be_bytes(*b"IHAVEOPT");
 pub(super) const REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;

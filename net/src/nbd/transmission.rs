@@ -7,7 +7,7 @@ use super::negotiation::shortened;
 use super::{Export, Violation};
 
 /// The length of a request, without the payload of a write.
-pub const REQUEST_BYTES: usize = 28;
+pub(crate) const REQUEST_BYTES: usize = 28;
 /// The longest read or write.
 pub const PAYLOAD_BYTES_MAX: u32 = 32 << 20;
 

@@ -14,7 +14,7 @@ pub const HEADER_BYTES: usize = 9;
 pub const PAYLOAD_BYTES_MAX: usize = FRAME_BYTES_MAX - HEADER_BYTES;
 
 /// The longest opaque payload.
-pub const OPAQUE_BYTES_MAX: usize = 4 << 20;
+pub(crate) const OPAQUE_BYTES_MAX: usize = 4 << 20;
 /// The first bytes in each direction: a magic string and the version (u16). This layout is the same in all versions.
 pub const PREAMBLE: [u8; 8] = {
     let [low, high] = VERSION.to_le_bytes();

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
 
+use super::read::OpenRange;
 use super::*;
 use crate::tls::{self, PeerKeys, Session};
 

@@ -25,14 +25,14 @@ impl ChunkChain {
     }
 
     /// The signature of the next chunk, whose data has this digest.
-    pub fn sign_chunk(&mut self, data_sha256: [u8; 32]) -> [u8; 32] {
+    pub(crate) fn sign_chunk(&mut self, data_sha256: [u8; 32]) -> [u8; 32] {
         let signed: [&[u8]; 3] = [EMPTY_SHA256_HEX.as_bytes(), b"\n", &hex32(&data_sha256)];
         self.sign_link(b"AWS4-HMAC-SHA256-PAYLOAD", signed)
     }
 
     /// The signature of the trailer. `trailer_sha256` covers its lines, each as `name:value` and a
     /// line feed.
-    pub fn sign_trailer(&mut self, trailer_sha256: [u8; 32]) -> [u8; 32] {
+    pub(crate) fn sign_trailer(&mut self, trailer_sha256: [u8; 32]) -> [u8; 32] {
         self.sign_link(b"AWS4-HMAC-SHA256-TRAILER", [&hex32(&trailer_sha256), b"", b""])
     }
 

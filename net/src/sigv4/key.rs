@@ -108,7 +108,7 @@ pub fn form_credential(access_key: &str, amz_date: &str, region: &str) -> String
 }
 
 /// Whether a form's credential is well formed, is for S3, and has the same day as `amz_date`.
-pub fn is_form_credential(credential: &str, amz_date: &str) -> bool {
+pub(crate) fn is_form_credential(credential: &str, amz_date: &str) -> bool {
     parse_amz_date(amz_date.as_bytes()).is_some()
         && Scope::parse(credential).is_some_and(|scope| {
             scope.terminator == TERMINATOR

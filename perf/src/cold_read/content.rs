@@ -16,7 +16,7 @@ const PIECE_BYTES: usize = 64 << 10;
 
 /// A file of seeded bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Content {
+pub(crate) struct Content {
     /// Decides its bytes.
     pub seed: u64,
     /// Bytes.
@@ -25,7 +25,7 @@ pub struct Content {
 
 impl Content {
     /// Writes it to `path`.
-    pub fn write_to(&self, path: &Path) -> Result<()> {
+    pub(crate) fn write_to(&self, path: &Path) -> Result<()> {
         let file = std::fs::File::create(path).doing("making an origin's file")?;
         let mut writer = BufWriter::with_capacity(PIECE_BYTES, file);
         let mut piece = vec![0; PIECE_BYTES];
@@ -40,7 +40,7 @@ impl Content {
     }
 
     /// Whether `piece` is what the file holds from `offset` on.
-    pub fn matches(&self, offset: u64, piece: &[u8]) -> bool {
+    pub(crate) fn matches(&self, offset: u64, piece: &[u8]) -> bool {
         let mut expected = vec![0; piece.len()];
         self.fill(offset, &mut expected);
         expected == piece

@@ -25,7 +25,7 @@ use crate::time_row::TimeRow;
 
 /// The servers before one origin, and what has been seen of them.
 #[derive(Debug)]
-pub struct Contest<'a> {
+pub(crate) struct Contest<'a> {
     link: Link,
     ground: &'a Ground,
     memory_folder: PathBuf,
@@ -53,7 +53,11 @@ struct Sample {
 
 impl<'a> Contest<'a> {
     /// Starts the origin behind `link`, and the node.
-    pub fn open(options: &ColdReadOptions, link: Link, ground: &'a Ground) -> Result<Contest<'a>> {
+    pub(crate) fn open(
+        options: &ColdReadOptions,
+        link: Link,
+        ground: &'a Ground,
+    ) -> Result<Contest<'a>> {
         let cores = usable_cores()?;
         let origin = start_origin(ground.root(), link, &cores)?;
         let node = start_node(&NodePlan {
@@ -76,7 +80,7 @@ impl<'a> Contest<'a> {
     }
 
     /// One round: each server reads the workload once.
-    pub fn play(
+    pub(crate) fn play(
         &mut self,
         workload: &Workload,
         is_kept: bool,
@@ -128,7 +132,7 @@ impl<'a> Contest<'a> {
     }
 
     /// The rows of what has been kept of `workload`.
-    pub fn take_rows(&mut self, workload: &Workload) -> Vec<TimeRow> {
+    pub(crate) fn take_rows(&mut self, workload: &Workload) -> Vec<TimeRow> {
         let reference = if self.link.latency_ms == 0 { SLICE } else { DIRECT };
         let taken: Vec<(&str, String, Vec<Sample>)> = self
             .contenders

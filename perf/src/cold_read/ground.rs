@@ -15,13 +15,13 @@ const NO_TURN: &str = "rests";
 
 /// A folder with the files of all workloads.
 #[derive(Debug)]
-pub struct Ground {
+pub(crate) struct Ground {
     folder: TempDir,
 }
 
 /// A workload's files under the names of one turn; dropping it ends the turn.
 #[derive(Debug)]
-pub struct Turn<'a> {
+pub(crate) struct Turn<'a> {
     ground: &'a Ground,
     workload: &'a Workload,
     name: String,
@@ -29,7 +29,7 @@ pub struct Turn<'a> {
 
 impl Ground {
     /// Writes the files of all workloads into a new folder in `memory_folder`.
-    pub fn lay(memory_folder: &Path, workloads: &[Workload]) -> Result<Ground> {
+    pub(crate) fn lay(memory_folder: &Path, workloads: &[Workload]) -> Result<Ground> {
         let builder =
             tracked(|| tempfile::Builder::new().prefix("nilas-perf-").tempdir_in(memory_folder));
         let folder = builder.doing("making the origin's folder")?;
@@ -44,12 +44,12 @@ impl Ground {
     }
 
     /// The folder whose folders are buckets.
-    pub fn root(&self) -> &Path {
+    pub(crate) fn root(&self) -> &Path {
         self.folder.path()
     }
 
     /// The files of `workload` under names for turn `number`.
-    pub fn turn<'a>(&'a self, workload: &'a Workload, number: usize) -> Result<Turn<'a>> {
+    pub(crate) fn turn<'a>(&'a self, workload: &'a Workload, number: usize) -> Result<Turn<'a>> {
         let turn = Turn { ground: self, workload, name: format!("turn{number}") };
         self.rename(workload, NO_TURN, &turn.name).doing("renaming the origin's files")?;
         Ok(turn)
@@ -70,7 +70,7 @@ impl Ground {
 
 impl Turn<'_> {
     /// The path of the workload's `number`-th file on every server.
-    pub fn path(&self, number: usize) -> String {
+    pub(crate) fn path(&self, number: usize) -> String {
         format!("/{BUCKET}/{}", key(self.workload, &self.name, number))
     }
 }

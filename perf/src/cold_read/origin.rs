@@ -44,7 +44,7 @@ pub(super) fn serve(listener: &TcpListener, root: &Path, link: Link) -> Result<(
 }
 
 /// The body bytes that the origin at `address` has sent so far.
-pub fn sent_bytes(address: SocketAddr) -> Result<u64> {
+pub(crate) fn sent_bytes(address: SocketAddr) -> Result<u64> {
     let mut stream = TcpStream::connect(address).doing("connecting to the origin")?;
     let request = format!("GET {COUNT_PATH} HTTP/1.1\r\nhost: {address}\r\n\r\n");
     stream.write_all(request.as_bytes()).doing("asking the origin")?;

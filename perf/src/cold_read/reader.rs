@@ -23,7 +23,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// A request as it is sent, and what must come back.
 #[derive(Clone, Debug)]
-pub struct Prepared {
+pub(crate) struct Prepared {
     /// For messages.
     pub name: String,
     /// The request's bytes.
@@ -38,7 +38,7 @@ pub struct Prepared {
 
 /// What reading took.
 #[derive(Clone, Debug)]
-pub struct Reading {
+pub(crate) struct Reading {
     /// From the first request to the last byte.
     pub elapsed: Duration,
     /// Of each answer, to its last byte.
@@ -46,7 +46,7 @@ pub struct Reading {
 }
 
 /// Reads all stages, one after the other, over so many connections.
-pub fn read_all(
+pub(crate) fn read_all(
     address: SocketAddr,
     stages: &[Vec<Prepared>],
     connections: usize,

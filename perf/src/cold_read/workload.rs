@@ -22,7 +22,7 @@ const SEED: u64 = 0x6e69_6c61_7301;
 
 /// What is asked for of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub(crate) enum Form {
     /// The whole object.
     Whole,
     /// So many last bytes.
@@ -33,7 +33,7 @@ pub enum Form {
 
 /// One request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ask {
+pub(crate) struct Ask {
     /// The file's number.
     pub file: usize,
     /// How it is asked for.
@@ -44,7 +44,7 @@ pub struct Ask {
 
 /// A workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Workload {
+pub(crate) struct Workload {
     /// Its name in tables and records.
     pub name: &'static str,
     /// Connections, one request in flight on each.
@@ -57,7 +57,7 @@ pub struct Workload {
 
 impl Workload {
     /// One object of so many bytes, by one GET.
-    pub fn object(bytes: u64) -> Workload {
+    pub(crate) fn object(bytes: u64) -> Workload {
         let ask = Ask { file: 0, form: Form::Whole, range: ByteRange::new(0, bytes) };
         let files = vec![Content { seed: SEED, length: bytes }];
         Workload { name: "object", connections: 1, files, stages: vec![vec![ask]] }
@@ -65,7 +65,7 @@ impl Workload {
 
     /// About so many bytes in ranges: of each file its last bytes, then its footer, then the chunks
     /// of the columns that are read, row group by row group.
-    pub fn ranges(bytes: u64, connections: usize) -> Workload {
+    pub(crate) fn ranges(bytes: u64, connections: usize) -> Workload {
         let mut rng = Rng::from_seed(SEED);
         let columns = columns_read(&mut rng);
         let mut files = Vec::new();
@@ -85,12 +85,12 @@ impl Workload {
     }
 
     /// The bytes that it reads.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.asks().map(|ask| ask.range.len()).sum()
     }
 
     /// Its requests.
-    pub fn requests(&self) -> usize {
+    pub(crate) fn requests(&self) -> usize {
         self.asks().count()
     }
 

@@ -99,12 +99,12 @@ impl Rig {
     }
 
     /// Requests that reached the origin so far.
-    pub fn origin_requests(&self) -> u64 {
+    pub(crate) fn origin_requests(&self) -> u64 {
         self.origin_requests.get()
     }
 
     /// Calls from the first shard so far.
-    pub fn hops(&self) -> u64 {
+    pub(crate) fn hops(&self) -> u64 {
         self.metrics.shards()[0].exchange_calls.get()
     }
 }

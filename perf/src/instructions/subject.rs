@@ -27,7 +27,7 @@ pub(super) const COLLECTED_FUNCTION: &str = concat!(module_path!(), "::run");
 
 /// A deliberate slowdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Slowdown {
+pub(crate) enum Slowdown {
     /// Each response is copied once more.
     Copy,
     /// Each send takes an uncontended mutex.

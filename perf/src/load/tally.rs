@@ -33,7 +33,7 @@ pub enum Operation {
 
 /// Counts and histograms.
 #[derive(Clone, Debug, Default)]
-pub struct Tally {
+pub(crate) struct Tally {
     /// From the time a request was due to the last byte of its response.
     pub by_operation: BTreeMap<Operation, Latencies>,
     /// From the time it was sent: what a generator with coordinated omission would report.
@@ -56,17 +56,17 @@ pub struct Tally {
 
 impl Tally {
     /// Requests that succeeded.
-    pub fn completed(&self) -> u64 {
+    pub(crate) fn completed(&self) -> u64 {
         self.service.count()
     }
 
     /// Latency over all operations.
-    pub fn latency(&self) -> Latencies {
+    pub(crate) fn latency(&self) -> Latencies {
         self.by_operation.values().sum()
     }
 
     /// Adds what another thread saw at the same time.
-    pub fn add(&mut self, other: &Tally) {
+    pub(crate) fn add(&mut self, other: &Tally) {
         for (operation, latencies) in &other.by_operation {
             self.by_operation.entry(*operation).or_default().add(latencies);
         }

@@ -35,7 +35,7 @@ const HEADER_BYTES: u64 = MIB;
 const BUFFER_BYTES: u64 = 2 * MIB;
 
 /// A device, for as long as it is measured.
-pub struct CacheDevice {
+pub(crate) struct CacheDevice {
     folder: TempDir,
     pub(super) plan: DevicePlan,
     pub(super) filling: Filling,
@@ -44,7 +44,7 @@ pub struct CacheDevice {
 
 /// What one recovery has found, and how long it took from its beginning on all shards to its end.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Found {
+pub(crate) struct Found {
     pub seconds: f64,
     /// Processor time of all shards' threads.
     pub cpu_seconds: f64,
@@ -71,7 +71,7 @@ impl Stores {
 
 impl CacheDevice {
     /// Lays one out in a new folder.
-    pub fn lay(
+    pub(crate) fn lay(
         options: &RecoveryOptions,
         filling: Filling,
         area_bytes: u64,
@@ -107,12 +107,12 @@ impl CacheDevice {
     }
 
     /// The folder, which is a node's `disk.path`.
-    pub fn folder(&self) -> &Path {
+    pub(crate) fn folder(&self) -> &Path {
         self.folder.path()
     }
 
     /// The file in it.
-    pub fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         self.folder.path().join(nilas_shards::device::FILE_NAME)
     }
 
@@ -167,7 +167,7 @@ impl CacheDevice {
     }
 
     /// Has the page cache forget it. The disk's own cache is out of reach.
-    pub fn forget_cached(&self) -> Result<()> {
+    pub(crate) fn forget_cached(&self) -> Result<()> {
         let file = File::open(self.path()).doing("opening the device")?;
         file.sync_all().doing("syncing the device")?;
         fadvise(&file, 0, None, Advice::DontNeed).doing("dropping the device's pages")
@@ -227,7 +227,7 @@ impl CacheDevice {
     }
 
     /// Finds on all shards what is there, as a node does at its start.
-    pub fn recover(&self) -> Result<Found> {
+    pub(crate) fn recover(&self) -> Result<Found> {
         let clock = Clock::system();
         let shards = self.on_shards(|stores, _, together| {
             together.wait();

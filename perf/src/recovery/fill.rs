@@ -16,7 +16,7 @@ const IDENTITY: [u8; 120] = [b'k'; 120];
 const FREE: u64 = 2;
 
 /// Fills all shards' areas, then stops them or lets them die.
-pub fn fill(device: &CacheDevice) -> Result<()> {
+pub(crate) fn fill(device: &CacheDevice) -> Result<()> {
     let filled = device.on_shards(|stores, number, _| fill_shard(device, stores, number))?;
     match filled.into_iter().find(|is_filled| !is_filled) {
         Some(_) => Err(Error::Failed("the device was not filled: it refuses writes".to_owned())),

@@ -20,12 +20,12 @@ const READ_BYTES_MAX: u64 = 512 << 10;
 const READS_PER_SHARD: usize = 16;
 
 /// The reads: where, and how many bytes.
-pub struct Plain(Vec<(u64, usize)>);
+pub(crate) struct Plain(Vec<(u64, usize)>);
 
 impl Plain {
     /// Those of a device that is filled: each segment's first page and its summary, or all of it where
     /// it has none.
-    pub fn of(device: &CacheDevice) -> Result<Plain> {
+    pub(crate) fn of(device: &CacheDevice) -> Result<Plain> {
         let places = device.places()?;
         let file = device.open_direct()?;
         let mut reads = Vec::new();
@@ -39,7 +39,7 @@ impl Plain {
     }
 
     /// Reads all; the seconds that it took.
-    pub fn read(&self, device: &CacheDevice) -> Result<f64> {
+    pub(crate) fn read(&self, device: &CacheDevice) -> Result<f64> {
         let file = device.open_direct()?;
         let readers = READS_PER_SHARD * usize::from(device.plan.shards);
         let (next, together) = (AtomicUsize::new(0), Barrier::new(readers));

@@ -22,7 +22,7 @@ const RECOVERY_MAX: Duration = Duration::from_secs(120);
 
 /// What a node did at its start, milliseconds.
 #[derive(Clone, Copy, Debug)]
-pub struct FirstAnswer {
+pub(crate) struct FirstAnswer {
     /// From the start of its process to the last byte of the first answer.
     pub answered_ms: f64,
     /// Whether it still looked through the device then.
@@ -32,7 +32,7 @@ pub struct FirstAnswer {
 }
 
 /// Starts one, which must find about so many records, asks it, and stops it.
-pub fn first_answer(
+pub(crate) fn first_answer(
     options: &RecoveryOptions,
     device: &CacheDevice,
     records: u64,

@@ -66,7 +66,7 @@ pub struct RecoveryRow {
 
 impl RecoveryRow {
     /// Seconds for 100 GB at this rate.
-    pub fn seconds_per_100_gb(&self) -> f64 {
+    pub(crate) fn seconds_per_100_gb(&self) -> f64 {
         self.ms_median / 1e3 * RATE_BYTES / self.cache_bytes.max(1) as f64
     }
 

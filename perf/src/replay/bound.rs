@@ -15,7 +15,7 @@ const NEVER: u64 = u64::MAX;
 type Sector = (u64, u64);
 
 /// What the best there could be makes of a trace.
-pub fn play(trace: &Trace, shape: MemoryShape) -> Tally {
+pub(crate) fn play(trace: &Trace, shape: MemoryShape) -> Tally {
     let next = next_reads(trace, shape.sector_bytes);
     let capacity = (shape.budget_bytes / shape.sector_bytes) as usize;
     let mut held = Held::default();

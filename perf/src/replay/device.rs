@@ -40,7 +40,7 @@ const WIDE: NetworkCondition = NetworkCondition {
 
 /// The node that is played.
 #[derive(Clone, Copy, Debug)]
-pub struct DeviceShape {
+pub(crate) struct DeviceShape {
     /// The arena of its data store, bytes.
     pub budget_bytes: u64,
     /// A block, bytes.
@@ -82,12 +82,12 @@ pub struct DeviceTally {
 
 impl DeviceTally {
     /// Bytes written to the device for each byte that was served.
-    pub fn written_by_served(&self) -> f64 {
+    pub(crate) fn written_by_served(&self) -> f64 {
         self.written_bytes as f64 / self.bytes.max(1) as f64
     }
 
     /// Bytes written to the device for each byte that it was to keep.
-    pub fn amplification(&self) -> f64 {
+    pub(crate) fn amplification(&self) -> f64 {
         self.written_bytes as f64 / self.admitted_bytes.max(1) as f64
     }
 }
@@ -96,7 +96,7 @@ impl DeviceTally {
 ///
 /// # Errors
 /// An answer that is wrong, or none.
-pub fn play(trace: &Trace, shape: &DeviceShape) -> Result<DeviceTally> {
+pub(crate) fn play(trace: &Trace, shape: &DeviceShape) -> Result<DeviceTally> {
     let (lengths, requests) = numbered(trace);
     let name = |object| Key { name: format!("plain/{object}"), nature: Nature::Mutable };
     let stage = Stage::new(&node(shape), (0..lengths.len()).map(name).collect(), steady(false));

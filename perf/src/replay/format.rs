@@ -8,7 +8,7 @@ use super::trace::{Request, Trace};
 use crate::error::{Error, Result};
 
 /// The first line of this program's own format; then a line a read.
-pub const COLUMNS: &str = "object,length,start,end";
+pub(crate) const COLUMNS: &str = "object,length,start,end";
 /// How a trace of `cargo perf day` begins. `lakehouse/day/trace.py` in tools/end_to_end defines it.
 const DAY_HEADER: &str = "day-trace,1,";
 /// Bytes of a record of the format `oracleGeneral`: time (u32), object (u64), bytes (u32), when it is
@@ -31,7 +31,7 @@ pub enum Format {
 ///
 /// # Errors
 /// A file that cannot be read, or is not of the format: which line or record, and why.
-pub fn read(path: &Path, format: Format) -> Result<Trace> {
+pub(crate) fn read(path: &Path, format: Format) -> Result<Trace> {
     let bytes = std::fs::read(path).map_err(|source| Error::System {
         doing: format!("reading the trace {}", path.display()),
         source,
@@ -46,7 +46,7 @@ pub fn read(path: &Path, format: Format) -> Result<Trace> {
 }
 
 /// The reads in a trace's bytes; why not, in words, where it is not of the format.
-pub fn decode(bytes: &[u8], format: Format) -> std::result::Result<Vec<Request>, String> {
+pub(crate) fn decode(bytes: &[u8], format: Format) -> std::result::Result<Vec<Request>, String> {
     match format {
         Format::OracleGeneral => oracle_general(bytes),
         Format::Nilas => own(text(bytes)?),

@@ -11,7 +11,7 @@ const COLUMNS: u64 = 16;
 /// Bytes of a file's footer, at its end.
 const FOOTER_BYTES: u64 = 64 << 10;
 /// Bytes of a file.
-pub const FILE_BYTES: u64 = COLUMNS * CHUNK_BYTES + FOOTER_BYTES;
+pub(crate) const FILE_BYTES: u64 = COLUMNS * CHUNK_BYTES + FOOTER_BYTES;
 
 /// Workloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -41,7 +41,7 @@ impl Workload {
     }
 
     /// A trace of `reads` reads at least, of a table of so many files; the same from the same seed.
-    pub fn generate(self, seed: u64, files: u64, reads: usize) -> Trace {
+    pub(crate) fn generate(self, seed: u64, files: u64, reads: usize) -> Trace {
         let mut writer = Writer { rng: Rng::from_seed(seed), requests: Vec::new() };
         while writer.requests.len() < reads {
             match self {
@@ -111,7 +111,7 @@ impl Writer {
 }
 
 /// Files of a table of so many bytes.
-pub fn files_of(table_bytes: u64) -> u64 {
+pub(crate) fn files_of(table_bytes: u64) -> u64 {
     (table_bytes / FILE_BYTES).max(1)
 }
 

@@ -57,12 +57,12 @@ pub struct Tally {
 
 impl Tally {
     /// The share of reads that missed a byte.
-    pub fn request_miss_ratio(&self) -> f64 {
+    pub(crate) fn request_miss_ratio(&self) -> f64 {
         self.missed_requests as f64 / self.requests.max(1) as f64
     }
 
     /// The share of bytes that were not held.
-    pub fn byte_miss_ratio(&self) -> f64 {
+    pub(crate) fn byte_miss_ratio(&self) -> f64 {
         self.missed_bytes as f64 / self.bytes.max(1) as f64
     }
 
@@ -81,7 +81,7 @@ impl Tally {
 ///
 /// # Errors
 /// Where the memory cannot be mapped, or holds no two blocks of each shard.
-pub fn play(trace: &Trace, shape: MemoryShape, policy: EvictionKind) -> Result<Tally> {
+pub(crate) fn play(trace: &Trace, shape: MemoryShape, policy: EvictionKind) -> Result<Tally> {
     let mut player = Player::new(shape, policy, (shape.geometry([0; 16]), Naming::of_numbers()))?;
     let mut tally = Tally::default();
     trace.requests.iter().for_each(|request| tally.add(&player.read(request)));

@@ -30,7 +30,7 @@ pub struct Naming<'a>(pub Box<dyn Fn(u64) -> Named + 'a>);
 
 impl Naming<'_> {
     /// By their numbers alone.
-    pub fn of_numbers() -> Naming<'static> {
+    pub(crate) fn of_numbers() -> Naming<'static> {
         let name = |object| ("trace".to_owned(), format!("object-{object}"), "\"1\"".to_owned());
         Naming(Box::new(name))
     }

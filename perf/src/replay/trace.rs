@@ -15,7 +15,7 @@ pub struct Request {
 
 /// Reads in order, of one workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trace {
+pub(crate) struct Trace {
     /// What it is a trace of.
     pub name: String,
     /// The reads.
@@ -24,7 +24,7 @@ pub struct Trace {
 
 impl Request {
     /// A read of a whole object; nothing where there is no byte to read.
-    pub fn whole(object: u64, length: u64) -> Option<Request> {
+    pub(crate) fn whole(object: u64, length: u64) -> Option<Request> {
         Request::of(object, length, 0, length)
     }
 

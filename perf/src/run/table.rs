@@ -16,16 +16,16 @@ const PERCENTILES: [(&str, f64); 6] = [
 
 /// Rows of equal length; the first is the heading.
 #[derive(Clone, Debug)]
-pub struct Table(pub Vec<Vec<String>>);
+pub(crate) struct Table(pub Vec<Vec<String>>);
 
 impl Table {
     /// A table without rows.
-    pub fn new<'a>(heading: impl IntoIterator<Item = &'a str>) -> Table {
+    pub(crate) fn new<'a>(heading: impl IntoIterator<Item = &'a str>) -> Table {
         Table(vec![heading.into_iter().map(str::to_owned).collect()])
     }
 
     /// The first column aligned left, the others right.
-    pub fn markdown(&self) -> String {
+    pub(crate) fn markdown(&self) -> String {
         let width =
             |at: usize| self.0.iter().map(|row| row[at].chars().count()).fold(3, usize::max);
         let widths: Vec<usize> = (0..self.0[0].len()).map(width).collect();
@@ -45,7 +45,7 @@ impl Table {
 }
 
 /// Three significant digits, but all digits of a larger number; a dash for none.
-pub fn rounded(value: impl Into<Option<f64>>) -> String {
+pub(crate) fn rounded(value: impl Into<Option<f64>>) -> String {
     match value.into() {
         None => "–".to_owned(),
         Some(value) if value.fract() == 0.0 => format!("{value}"),
@@ -57,7 +57,7 @@ pub fn rounded(value: impl Into<Option<f64>>) -> String {
 }
 
 /// The series of one case: throughput, latency and CPU time; then everything else.
-pub fn series_tables(run: &Run, case: &[&Series]) -> [Table; 2] {
+pub(crate) fn series_tables(run: &Run, case: &[&Series]) -> [Table; 2] {
     let name = case[0].case.as_str();
     let mut metrics = vec![Metric::RequestsPerSecond, Metric::MegabytesPerSecond, Metric::CpuUs];
     let occurred = |metric: &Metric| case.iter().any(|it| it.summary(*metric) > Some(0.0));
@@ -90,7 +90,7 @@ pub fn series_tables(run: &Run, case: &[&Series]) -> [Table; 2] {
 }
 
 /// A run's ratios beside their aims, then the figures that have none.
-pub fn ratio_table(run: &Run) -> Table {
+pub(crate) fn ratio_table(run: &Run) -> Table {
     let mut table = Table::new(["ratio", "value", "aim", "result"]);
     for Ratio { name, value, aim, met } in &run.ratios {
         let result = match (value, aim) {

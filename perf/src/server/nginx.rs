@@ -16,7 +16,7 @@ use crate::tls::TlsPeer;
 const RELAY: &str = "proxy_buffering off; proxy_buffer_size 256k; proxy_buffers 4 256k;";
 
 /// Starts nginx on the files under `root`, with one worker for each of `cores`.
-pub fn start_nginx(root: &Path, cores: &[usize]) -> Result<Server> {
+pub(crate) fn start_nginx(root: &Path, cores: &[usize]) -> Result<Server> {
     launch("nginx", cores, &Config { workers: pinned_workers(cores), http: files(root, "") })
 }
 
@@ -60,7 +60,7 @@ fn files(root: &Path, listen_options: &str) -> String {
 
 /// Starts nginx as a cache before `origin`, in slices, each a file in `memory_folder`. Its settings
 /// are those it is fastest with; see perf/README.md.
-pub fn start_slice_cache(
+pub(crate) fn start_slice_cache(
     origin: SocketAddr,
     memory_folder: &Path,
     cores: &[usize],
@@ -69,7 +69,7 @@ pub fn start_slice_cache(
 }
 
 /// The same for hits: it keeps the slices' files open, as the static server does.
-pub fn start_warm_slice_cache(
+pub(crate) fn start_warm_slice_cache(
     origin: SocketAddr,
     memory_folder: &Path,
     cores: &[usize],

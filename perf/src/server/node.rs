@@ -17,7 +17,7 @@ pub(crate) const PROFILING: &str = "profiling";
 
 /// What the node is to be.
 #[derive(Clone, Debug)]
-pub struct NodePlan {
+pub(crate) struct NodePlan {
     /// The program; built from this checkout when there is none.
     pub binary: Option<PathBuf>,
     /// What it stands before.
@@ -38,7 +38,7 @@ pub struct NodePlan {
 
 /// The node's origin.
 #[derive(Clone, Debug)]
-pub enum NodeOrigin {
+pub(crate) enum NodeOrigin {
     /// A folder whose folders are buckets.
     Folder(PathBuf),
     /// What speaks S3 there; it may ignore the signatures.
@@ -46,7 +46,7 @@ pub enum NodeOrigin {
 }
 
 /// Starts the node by `plan`, and waits until it is ready.
-pub fn start_node(plan: &NodePlan) -> Result<Server> {
+pub(crate) fn start_node(plan: &NodePlan) -> Result<Server> {
     start_node_at(plan, free_address()?, Credential::for_measurement(), false)
 }
 
@@ -99,7 +99,7 @@ fn launch_node_at(plan: &NodePlan, address: SocketAddr, credential: Credential) 
 }
 
 /// Starts the same node with TLS, under another name.
-pub fn start_tls_node(plan: &NodePlan, name: &'static str) -> Result<Server> {
+pub(crate) fn start_tls_node(plan: &NodePlan, name: &'static str) -> Result<Server> {
     Ok(start_node_at(plan, free_address()?, Credential::for_measurement(), true)?.named(name))
 }
 

@@ -8,7 +8,7 @@ use crate::error::Result;
 use crate::link::Link;
 
 /// Starts the origin on the files under `root`, behind `link`.
-pub fn start_origin(root: &Path, link: Link, cores: &[usize]) -> Result<Server> {
+pub(crate) fn start_origin(root: &Path, link: Link, cores: &[usize]) -> Result<Server> {
     let mut launch = Launch::of_this_program("direct", "cold-origin")?;
     launch.command.arg("--root").arg(root);
     add_link(&mut launch, link);
@@ -16,7 +16,7 @@ pub fn start_origin(root: &Path, link: Link, cores: &[usize]) -> Result<Server> 
 }
 
 /// Starts the origin that takes uploads, behind `link`; it may throw bodies away unread.
-pub fn start_upload_origin(link: Link, discards: bool, cores: &[usize]) -> Result<Server> {
+pub(crate) fn start_upload_origin(link: Link, discards: bool, cores: &[usize]) -> Result<Server> {
     let mut launch = Launch::of_this_program("direct", "upload-origin")?;
     add_link(&mut launch, link);
     launch.command.args(discards.then_some("--discard"));

@@ -24,7 +24,7 @@ impl Runtime {
     }
 
     /// Whether its feature is built into this program.
-    pub fn is_built(self) -> bool {
+    pub(crate) fn is_built(self) -> bool {
         match self {
             Runtime::Glommio => cfg!(feature = "glommio"),
             Runtime::Hyper => cfg!(feature = "hyper"),
@@ -33,7 +33,7 @@ impl Runtime {
 }
 
 /// Starts the minimal server on `runtime`, serving what is under `root` from memory.
-pub fn start_runtime(runtime: Runtime, root: &Path, core: usize) -> Result<Server> {
+pub(crate) fn start_runtime(runtime: Runtime, root: &Path, core: usize) -> Result<Server> {
     let mut launch = Launch::of_this_program(runtime.name(), "runtime-server")?;
     launch.command.arg("--root").arg(root).arg("--runtime").arg(runtime.name());
     Server::launch(launch, &[core])

@@ -8,7 +8,7 @@ use crate::error::Result;
 use crate::request::Access;
 
 /// Starts Varnish with its built-in VCL; objects stay fresh for longer than any run.
-pub fn start_varnish(origin: SocketAddr, cores: &[usize]) -> Result<Server> {
+pub(crate) fn start_varnish(origin: SocketAddr, cores: &[usize]) -> Result<Server> {
     let version = version_of(["varnishd", "-V"], "(varnish-", "varnish")?;
     let (folder, address) = (server_folder()?, free_address()?);
     let mut command = Command::new("varnishd");

@@ -16,7 +16,7 @@ use crate::time_row::TimeRow;
 
 /// The servers, and what is written.
 #[derive(Debug)]
-pub struct Contest<'a> {
+pub(crate) struct Contest<'a> {
     options: &'a UploadOptions,
     link: Link,
     content: Body,
@@ -34,7 +34,7 @@ struct Sample {
 
 impl<'a> Contest<'a> {
     /// Starts the origin behind `link`, and the node.
-    pub fn open(options: &'a UploadOptions, link: Link) -> Result<Contest<'a>> {
+    pub(crate) fn open(options: &'a UploadOptions, link: Link) -> Result<Contest<'a>> {
         let cores = usable_cores()?;
         let origin = start_upload_origin(link, false, &cores)?;
         let node = start_node(&options.node(origin.address, &cores))?;
@@ -43,7 +43,7 @@ impl<'a> Contest<'a> {
     }
 
     /// All rounds of one form: its rows.
-    pub fn play(&mut self, form: Form, progress: &mut dyn Write) -> Result<Vec<TimeRow>> {
+    pub(crate) fn play(&mut self, form: Form, progress: &mut dyn Write) -> Result<Vec<TimeRow>> {
         let mut samples = [Vec::new(), Vec::new()];
         for round in 0..self.options.warm_up_rounds + self.options.rounds {
             for (place, samples) in samples.iter_mut().enumerate() {

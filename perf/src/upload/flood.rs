@@ -27,7 +27,10 @@ const TRIES_MAX: usize = 100;
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Runs the flood; its facts, or an error when the node's memory went over its ceiling.
-pub fn measure(options: &UploadOptions, progress: &mut dyn Write) -> Result<Vec<(String, String)>> {
+pub(crate) fn measure(
+    options: &UploadOptions,
+    progress: &mut dyn Write,
+) -> Result<Vec<(String, String)>> {
     let cores = usable_cores()?;
     let origin = start_upload_origin(Link::NONE, true, &cores)?;
     let flags = FLAGS.map(str::to_owned).to_vec();

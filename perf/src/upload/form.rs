@@ -38,7 +38,7 @@ pub enum Form {
 
 /// One request.
 #[derive(Clone, Debug)]
-pub struct Prepared {
+pub(crate) struct Prepared {
     /// Request line and headers.
     pub head: Vec<u8>,
     /// The body as it is sent.
@@ -49,7 +49,7 @@ pub struct Prepared {
 
 /// A piece of a buffer that requests share.
 #[derive(Clone, Debug)]
-pub struct Body {
+pub(crate) struct Body {
     bytes: Arc<[u8]>,
     from: usize,
     to: usize,
@@ -57,19 +57,19 @@ pub struct Body {
 
 impl Body {
     /// All of `bytes`.
-    pub fn whole(bytes: Vec<u8>) -> Body {
+    pub(crate) fn whole(bytes: Vec<u8>) -> Body {
         Body { from: 0, to: bytes.len(), bytes: bytes.into() }
     }
 
     /// Seeded bytes to write.
-    pub fn seeded(length: usize) -> Body {
+    pub(crate) fn seeded(length: usize) -> Body {
         let mut rng = Rng::from_seed(SEED);
         let words = (0..length.div_ceil(WORD_BYTES)).flat_map(|_| rng.next_u64().to_le_bytes());
         Body::whole(words.take(length).collect())
     }
 
     /// The bytes.
-    pub fn as_slice(&self) -> &[u8] {
+    pub(crate) fn as_slice(&self) -> &[u8] {
         &self.bytes[self.from..self.to]
     }
 
@@ -108,7 +108,7 @@ impl Form {
 
     /// The requests that write `content` to `key` at the server at `address`, signed; a stage begins
     /// when the one before it is answered.
-    pub fn prepare(
+    pub(crate) fn prepare(
         self,
         address: SocketAddr,
         key: &str,
@@ -134,7 +134,7 @@ impl Form {
 }
 
 /// The head of a request that writes `length` bytes, unsigned, to `key`.
-pub fn unsigned_head(address: SocketAddr, key: &str, length: u64) -> Result<Vec<u8>> {
+pub(crate) fn unsigned_head(address: SocketAddr, key: &str, length: u64) -> Result<Vec<u8>> {
     Ok(Writing::new(address, key).head(("PUT", ""), &[], length, PayloadHash::Unsigned)?.0)
 }
 

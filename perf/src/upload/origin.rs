@@ -15,7 +15,7 @@ use crate::error::{Doing, Result};
 use crate::link::{Link, pause_until};
 
 /// The id of every upload in parts.
-pub const UPLOAD_ID: &str = "an-upload-of-a-measurement";
+pub(crate) const UPLOAD_ID: &str = "an-upload-of-a-measurement";
 /// Bytes taken at once: where the link has a rate, the rate's grain.
 const PIECE_BYTES: usize = 256 << 10;
 const HEADERS_MAX: usize = 64;

@@ -19,13 +19,13 @@ const LAST_CHUNK: &[u8] = b"\r\n0\r\n\r\n";
 
 /// An open connection to a server.
 #[derive(Debug)]
-pub struct Uploader {
+pub(crate) struct Uploader {
     stream: TcpStream,
 }
 
 impl Uploader {
     /// Connects.
-    pub fn open(address: SocketAddr) -> Result<Uploader> {
+    pub(crate) fn open(address: SocketAddr) -> Result<Uploader> {
         let stream = TcpStream::connect(address).doing("connecting to a server")?;
         stream.set_nodelay(true).doing("setting TCP_NODELAY")?;
         stream.set_read_timeout(Some(SILENCE_MAX)).doing("limiting a wait")?;
@@ -34,14 +34,14 @@ impl Uploader {
     }
 
     /// Sends a request and waits for its whole answer.
-    pub fn send(&mut self, prepared: &Prepared) -> Result<()> {
+    pub(crate) fn send(&mut self, prepared: &Prepared) -> Result<()> {
         self.stream.write_all(&prepared.head).doing("sending a request")?;
         self.stream.write_all(prepared.body.as_slice()).doing("sending a body")?;
         self.receive(prepared.etag.as_deref())
     }
 
     /// Sends a head, and `count` times the same piece of body behind it.
-    pub fn send_repeated(&mut self, head: &[u8], piece: &[u8], count: usize) -> Result<()> {
+    pub(crate) fn send_repeated(&mut self, head: &[u8], piece: &[u8], count: usize) -> Result<()> {
         self.stream.write_all(head).doing("sending a request")?;
         for _ in 0..count {
             self.stream.write_all(piece).doing("sending a body")?;
@@ -86,7 +86,7 @@ fn status_of_whole(received: &[u8]) -> Result<Option<u16>> {
 
 /// Sends all stages, one after the other; gives the time from the first byte to the last answer.
 /// Connections are opened before.
-pub fn write_all(
+pub(crate) fn write_all(
     address: SocketAddr,
     stages: &[Vec<Prepared>],
     connections: usize,

@@ -54,13 +54,15 @@ use share::SetShares;
 use writer::Writer;
 
 pub(crate) use join::join_all;
+pub use pool::DevicePools;
 pub(crate) use pool::Pool;
-pub use pool::{DevicePools, PoolShare};
+pub(crate) use pool::PoolShare;
 pub use reader::{DiskBytes, NotOnDisk};
 pub use reclaim::LogPosition;
 pub use recovery::Recovered;
 pub use set::AreaSet;
-pub use turn::{IoClass, IoQueue, IoTurn};
+pub(crate) use turn::IoClass;
+pub use turn::IoQueue;
 pub use writer::{Offered, RECORD_DATA_BYTES_MAX};
 
 /// The index budget divided by this is reserved for the records that reclaim carries over.

@@ -20,7 +20,7 @@ mod tests;
 
 use std::fs::File as StdFile;
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 pub use error::{DeviceError, DeviceProblem};
 pub use head::{Content, Fresh};
@@ -177,21 +177,6 @@ fn check_target(
     room::check(&file, target.kind, superblock.device_bytes)?;
     let access = direct::turn_on(&file, target.kind);
     Ok(DeviceProspect { path, superblock, content, grown_bytes, access })
-}
-
-/// Opens a device for inspection, read-only and without a lock. `path` may also name the cache file
-/// itself.
-///
-/// # Errors
-/// If there is no device, or this version cannot read it.
-pub fn read_superblock(path: &Path) -> Result<(StdFile, Superblock), DeviceError> {
-    let target = Target::find_to_read(path)?;
-    let read = || {
-        let file = target.open_to_read()?;
-        let superblock = head::read(&file)?;
-        Ok((file, superblock))
-    };
-    read().map_err(|problem| target.error(problem))
 }
 
 /// A new ID for each formatting, so that data from another device or an earlier format fails

@@ -21,20 +21,22 @@ mod segment;
 mod slot;
 mod superblock;
 
-pub use batch::{BATCH_PAGES_MAX, Batch, BatchHeader, ENTRY_BYTES_MAX, Entries};
-pub use index::{DiskIndex, Place, RECORDS_PER_BLOCK_MAX, Run, Superseded};
+pub use batch::ENTRY_BYTES_MAX;
+pub(crate) use batch::{BATCH_PAGES_MAX, Batch, BatchHeader, Entries};
+pub(crate) use index::RECORDS_PER_BLOCK_MAX;
+pub use index::{DiskIndex, Place, Run};
 pub use layout::Layout;
 pub(crate) use layout::{JOURNAL_BYTES, POOLED_AREAS_MAX};
-pub use ledger::Ledger;
-pub use log::LogShape;
+pub(crate) use ledger::Ledger;
+pub(crate) use log::LogShape;
 pub use page::{PAGE_BYTES, PageSeed, pages_of};
-pub use record::{IDENTITY_BYTES_MAX, RECORD_BYTES_MAX, RecordHeader, header_pages, record_bytes};
+pub use record::RecordHeader;
+pub(crate) use record::{IDENTITY_BYTES_MAX, header_pages};
 pub use scan::{PageFault, ScanFault, ScanStep, ScannedSegment, SegmentScan};
 pub use segment::{SegmentHeader, Summary, SummaryEntry};
 pub use slot::SegmentPlace;
-pub use superblock::{
-    AREAS_MAX, Area, AreaKind, HEAD_BYTES, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, Superblock,
-};
+pub(crate) use superblock::HEAD_BYTES;
+pub use superblock::{AREAS_MAX, Area, AreaKind, SEGMENT_BYTES_MIN, Superblock};
 
 /// A random ID that is chosen when a device is formatted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +88,7 @@ pub enum Unreadable {
 impl Unreadable {
     /// Whether a newer version wrote the structure. It must then not be overwritten, because the
     /// device may hold the only copy of some data.
-    pub fn is_of_newer(&self) -> bool {
+    pub(crate) fn is_of_newer(&self) -> bool {
         match self {
             Unreadable::Version(version) => *version > FORMAT_VERSION,
             Unreadable::UnknownArea(_) => true,
@@ -96,7 +98,7 @@ impl Unreadable {
 }
 
 /// One version covers all structures. A device with an older version is treated as an empty cache.
-pub const FORMAT_VERSION: u16 = 1;
+pub(crate) const FORMAT_VERSION: u16 = 1;
 
 /// Limit on generations, batch numbers and ledger sequences, so that incrementing them cannot
 /// overflow.

@@ -30,7 +30,8 @@ mod writer;
 
 pub use crate::disk::format::ENTRY_BYTES_MAX;
 pub use offline::OfflineJournals;
-pub use reread::{Reread, Span};
+pub(crate) use reread::Reread;
+pub use reread::Span;
 
 use std::cell::RefCell;
 use std::ops::Range;

@@ -45,7 +45,8 @@ impl Doorbell {
     }
 
     /// Whether an unattached doorbell was rung since it was created or last checked.
-    pub fn take_rung(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn take_rung(&self) -> bool {
         !self.0.sleeping.swap(true, Ordering::AcqRel)
     }
 

@@ -14,7 +14,7 @@ use std::rc::Rc;
 /// Enough for a head, the sixteen leases of one slice, and some framing.
 pub const PARTS_MAX: usize = 20;
 /// Limit on a head buffer. It fits an S3 response head with 2 KiB of user metadata, escaped twice.
-pub const HEAD_BUFFER_BYTES: usize = 16 << 10;
+pub(crate) const HEAD_BUFFER_BYTES: usize = 16 << 10;
 /// The initial capacity of a head buffer: enough for a head without user metadata.
 const HEAD_BUFFER_BYTES_MIN: usize = 1 << 10;
 /// Responses for which a shard pools memory: one per connection at the default connection limit.

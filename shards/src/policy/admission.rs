@@ -8,7 +8,7 @@ use crate::policy::sketch::{Key, Sketch};
 use crate::store::BlockId;
 
 /// The granularity at which fetches are tracked: one sector of the data store.
-pub const PIECE_BYTES: u64 = 64 << 10;
+pub(crate) const PIECE_BYTES: u64 = 64 << 10;
 
 /// An admission policy. Its memory use is fixed.
 pub trait Admission {

@@ -21,10 +21,10 @@ mod sieve;
 mod tests;
 mod w_tiny_lfu;
 
-pub use one_queue::{Fifo, Lru, OneQueue};
+pub(crate) use one_queue::{Fifo, Lru};
 pub use s3_fifo::S3Fifo;
-pub use sieve::Sieve;
-pub use w_tiny_lfu::WTinyLfu;
+pub(crate) use sieve::Sieve;
+pub(crate) use w_tiny_lfu::WTinyLfu;
 
 /// A handle to a block in a policy. `insert` returns it, and it is valid until the block is evicted or removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,8 @@ mod mesh;
 mod queue;
 mod slots;
 
-pub use lane::{HandlerTask, Lane};
+pub(crate) use lane::HandlerTask;
+pub use lane::Lane;
 pub use mesh::ExchangeSeat;
 pub use slots::LocalSemaphore;
 

@@ -4,7 +4,7 @@
 //! puts them for people, `command` is the command line. `store` inspects a write-back store instead, and `puffin` a
 //! table's statistics file.
 
-pub mod command;
+pub(crate) mod command;
 mod device;
 mod fact;
 mod inspect;

@@ -54,7 +54,7 @@ warm ([how](TESTING.md#clients-and-engines)). A dash: the client has no API for 
 
 /// Arguments of `nilas connect`.
 #[derive(Debug, clap::Args)]
-pub struct ConnectArguments {
+pub(crate) struct ConnectArguments {
     /// The engine or client [default: all S3 clients]
     #[arg(ignore_case = true, value_parser = PossibleValuesParser::new(names()))]
     client: Option<String>,

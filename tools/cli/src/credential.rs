@@ -3,7 +3,7 @@
 //! place. What a secret is, only the one who made it is told.
 //! The text is `document`'s, the file `place`'s, the command line `command`'s.
 
-pub mod command;
+pub(crate) mod command;
 mod document;
 mod place;
 pub(crate) mod reader;
@@ -17,17 +17,17 @@ use nilas_config::{ClientCredential, exposure, read_credentials_file};
 use nilas_engine::startup::generate_credential;
 
 use document::Document;
-pub use document::{Listed, NewItem};
+pub(crate) use document::{Listed, NewItem};
 use place::Place;
 
 /// A credentials file.
-pub struct CredentialsFile {
+pub(crate) struct CredentialsFile {
     path: PathBuf,
 }
 
 /// A change that was made.
 #[derive(Debug)]
-pub struct Changed<T> {
+pub(crate) struct Changed<T> {
     /// What it gave.
     pub value: T,
     /// What the operator should know beside.
@@ -36,18 +36,18 @@ pub struct Changed<T> {
 
 impl CredentialsFile {
     /// The file at `path`.
-    pub fn new(path: impl Into<PathBuf>) -> CredentialsFile {
+    pub(crate) fn new(path: impl Into<PathBuf>) -> CredentialsFile {
         CredentialsFile { path: path.into() }
     }
 
     /// Where it is.
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
     /// Adds a credential with new keys, or with the access key that is asked for; makes the file where
     /// there is none.
-    pub fn create(&self, item: &NewItem) -> Result<Changed<ClientCredential>, String> {
+    pub(crate) fn create(&self, item: &NewItem) -> Result<Changed<ClientCredential>, String> {
         let mut new = generate()?;
         if let Some(access_key) = &item.access_key {
             new.access_key.clone_from(access_key);
@@ -70,7 +70,7 @@ impl CredentialsFile {
     }
 
     /// Gives a credential a new secret, and leaves all else as it is.
-    pub fn rotate(&self, access_key: &str) -> Result<Changed<ClientCredential>, String> {
+    pub(crate) fn rotate(&self, access_key: &str) -> Result<Changed<ClientCredential>, String> {
         let new = ClientCredential { access_key: access_key.to_owned(), ..generate()? };
         let (place, mut document) = self.open()?;
         let elsewhere = document.set_secret(access_key, new.secret_key.expose())?;
@@ -85,7 +85,7 @@ impl CredentialsFile {
     }
 
     /// Removes a credential.
-    pub fn revoke(&self, access_key: &str) -> Result<Changed<()>, String> {
+    pub(crate) fn revoke(&self, access_key: &str) -> Result<Changed<()>, String> {
         let (place, mut document) = self.open()?;
         document.remove(access_key)?;
         let warnings = self.replace(&place, &document)?;
@@ -93,7 +93,7 @@ impl CredentialsFile {
     }
 
     /// What stands in it, without secrets.
-    pub fn list(&self) -> Result<Changed<Vec<Listed>>, String> {
+    pub(crate) fn list(&self) -> Result<Changed<Vec<Listed>>, String> {
         let text = place::read(&self.path)?.ok_or_else(|| self.missing())?;
         let mut warnings: Vec<String> = exposure(&self.path).into_iter().collect();
         let mut of_settings = Vec::new();

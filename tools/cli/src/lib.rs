@@ -9,7 +9,7 @@ pub mod cli;
 mod cluster;
 mod config;
 mod connect;
-pub mod credential;
+mod credential;
 mod doctor;
 mod exit;
 mod lake;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::{Value, json};
 
-pub use heat::HeatArguments;
+pub(crate) use heat::HeatArguments;
 
 use crate::admin::{NodeArguments, number};
 use crate::exit::{Exit, Failure, Report};
@@ -21,7 +21,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Of `nilas tables`.
 #[derive(Args)]
-pub struct TablesArguments {
+pub(crate) struct TablesArguments {
     /// Show one table in detail, as [catalog.]namespace.table
     table: Option<String>,
     #[command(flatten)]
@@ -69,7 +69,7 @@ impl TablesArguments {
 
 /// Of `nilas warm`.
 #[derive(Args)]
-pub struct WarmArguments {
+pub(crate) struct WarmArguments {
     /// The table, as [catalog.]namespace.table
     table: String,
     /// Only these columns and their nested fields (Parquet only)

@@ -24,7 +24,7 @@ const FETCH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Arguments of the command.
 #[derive(Args, Debug)]
-pub struct RecordArguments {
+pub(crate) struct RecordArguments {
     /// The CSV file to write; it must not exist
     file: PathBuf,
     /// Stop after this many seconds [default: at Ctrl-C]

@@ -23,9 +23,9 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 
-pub use ledger::{Ledger, Record};
+pub(crate) use ledger::Ledger;
 use listener::Door;
-pub use rule::{BadRule, Rule};
+pub use rule::Rule;
 use script::Script;
 
 /// Where the recorder listens, and what stands behind it.

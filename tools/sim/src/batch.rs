@@ -58,7 +58,7 @@ pub fn play(season: &Batch) -> Tally {
 }
 
 /// Runs the seeds of a batch with `run_seed`.
-pub fn play_each(season: &Batch, run_seed: impl Fn(u64) -> Outcome + Sync) -> Tally {
+pub(crate) fn play_each(season: &Batch, run_seed: impl Fn(u64) -> Outcome + Sync) -> Tally {
     play_until(season, season.mistake.is_some(), run_seed)
 }
 

@@ -16,11 +16,11 @@ use crate::node::{ADDRESS, KEYS};
 use answer::{Answer, Head};
 
 /// Tells the origin that a client asks, not the node: it travels with relayed requests only.
-pub const CLIENT_MARK: &str = "x-sim-client";
+pub(crate) const CLIENT_MARK: &str = "x-sim-client";
 /// Which write a request is.
-pub const WRITE_MARK: &str = "x-sim-write";
+pub(crate) const WRITE_MARK: &str = "x-sim-write";
 /// Which of the origin's answers a head is from.
-pub const ANSWER_MARK: &str = "x-sim-answer";
+pub(crate) const ANSWER_MARK: &str = "x-sim-answer";
 
 /// Heads are far shorter.
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -90,7 +90,7 @@ impl Connection {
     }
 
     /// Connects to one of several nodes.
-    pub async fn open_to(reactor: &Reactor, address: SocketAddr) -> io::Result<Connection> {
+    pub(crate) async fn open_to(reactor: &Reactor, address: SocketAddr) -> io::Result<Connection> {
         let socket = reactor.connect(address).await?;
         Ok(Connection { reactor: reactor.clone(), socket, ahead: Vec::new(), mark: CLIENT_MARK })
     }

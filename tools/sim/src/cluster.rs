@@ -124,7 +124,11 @@ pub(crate) struct Scene {
 
 impl Scene {
     /// A scene with an empty history.
-    pub fn new(world: &SimulatedWorld, scenario: Scenario, keeps_journal: bool) -> Rc<Scene> {
+    pub(crate) fn new(
+        world: &SimulatedWorld,
+        scenario: Scenario,
+        keeps_journal: bool,
+    ) -> Rc<Scene> {
         world.set_network(scenario.network);
         let reactor = world.reactor_on(&world.add_host(OUTSIDE_IP, ClockSkew::default()));
         let journal = keeps_journal.then(|| vec![format!("{scenario:?}")]);
@@ -133,12 +137,12 @@ impl Scene {
         Rc::new(Scene { scenario, reactor, history, running, used_devices, busy, origin_outages })
     }
 
-    pub fn now(&self) -> Monotonic {
+    pub(crate) fn now(&self) -> Monotonic {
         self.reactor.clock().now()
     }
 
     /// Starts a task that the run waits for.
-    pub fn spawn(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
+    pub(crate) fn spawn(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
         self.spawn_boxed(Box::pin(task));
     }
 
@@ -152,7 +156,7 @@ impl Scene {
         });
     }
 
-    pub fn note(&self, what: impl FnOnce() -> String) {
+    pub(crate) fn note(&self, what: impl FnOnce() -> String) {
         let at_us = self.now().0 / 1000;
         if let Some(journal) = &mut self.history.borrow_mut().journal {
             journal.push(format!("{at_us:>12} us  {}", what()));
@@ -179,7 +183,7 @@ impl Run {
     }
 
     /// Starts the nodes that are there from the beginning.
-    pub fn start_with(
+    pub(crate) fn start_with(
         world: SimulatedWorld,
         scene: Rc<Scene>,
         backend: Rc<dyn Backend>,
@@ -191,7 +195,7 @@ impl Run {
         run
     }
 
-    pub fn outcome(&self, seed: u64, result: Result<(), String>) -> Outcome {
+    pub(crate) fn outcome(&self, seed: u64, result: Result<(), String>) -> Outcome {
         let mut history = self.scene.history.take();
         history.violations.extend(result.err());
         Outcome {
@@ -229,7 +233,7 @@ impl Run {
     }
 
     /// Lets time pass, and stops at the first violation.
-    pub fn pass(&self, duration: Duration) -> Result<(), String> {
+    pub(crate) fn pass(&self, duration: Duration) -> Result<(), String> {
         let end = self.scene.now().after(duration);
         loop {
             self.world.run_for(CHECK_INTERVAL.min(end.since(self.scene.now())));
@@ -243,7 +247,7 @@ impl Run {
         }
     }
 
-    pub fn wait_until(
+    pub(crate) fn wait_until(
         &self,
         limit: Duration,
         check: impl Fn(&Run) -> Result<(), String>,
@@ -258,12 +262,15 @@ impl Run {
         Ok(())
     }
 
-    pub fn check_each(&self, check: impl Fn(&Process) -> Result<(), String>) -> Result<(), String> {
+    pub(crate) fn check_each(
+        &self,
+        check: impl Fn(&Process) -> Result<(), String>,
+    ) -> Result<(), String> {
         let running = self.scene.running.borrow();
         running.iter().try_for_each(|it| check(it).map_err(|wrong| format!("{it}: {wrong}")))
     }
 
-    pub fn check_clients_done(&self) -> Result<(), String> {
+    pub(crate) fn check_clients_done(&self) -> Result<(), String> {
         match self.scene.busy.get() {
             0 => Ok(()),
             busy => Err(format!("{busy} clients or origin writes hang")),
@@ -271,7 +278,7 @@ impl Run {
     }
 
     /// Every node lists exactly the running ones as live, all active and connected, and has caught up.
-    pub fn check_agreement(&self) -> Result<(), String> {
+    pub(crate) fn check_agreement(&self) -> Result<(), String> {
         if self.scene.scenario.is_standalone {
             return Ok(());
         }

@@ -7,7 +7,7 @@ use nilas_base::ByteRange;
 use crate::history::VersionId;
 
 /// The bytes of a range.
-pub fn bytes_of(version: VersionId, range: ByteRange) -> Bytes {
+pub(crate) fn bytes_of(version: VersionId, range: ByteRange) -> Bytes {
     let mut bytes = Vec::with_capacity(range.len() as usize + 16);
     let first_word = range.start / 8;
     let mut word = first_word;
@@ -20,7 +20,7 @@ pub fn bytes_of(version: VersionId, range: ByteRange) -> Bytes {
 }
 
 /// Where the first of these bytes lies that is not the version's; they begin at `start`.
-pub fn first_difference(version: VersionId, start: u64, bytes: &[u8]) -> Option<u64> {
+pub(crate) fn first_difference(version: VersionId, start: u64, bytes: &[u8]) -> Option<u64> {
     let expected = bytes_of(version, ByteRange::new(start, start + bytes.len() as u64));
     if expected == bytes {
         return None;

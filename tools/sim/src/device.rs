@@ -5,7 +5,8 @@
 mod outage;
 mod reshard;
 
-pub use outage::{Outages, dead};
+pub(crate) use outage::Outages;
+pub use outage::dead;
 
 use nilas_base::ShardId;
 use nilas_cache::metrics::{DiskCount, Metrics};
@@ -78,7 +79,7 @@ impl Device {
     }
 
     /// One shard's part of every disk that is not absent.
-    pub fn areas(&self, shard: ShardId) -> Vec<DeviceAreas> {
+    pub(crate) fn areas(&self, shard: ShardId) -> Vec<DeviceAreas> {
         let disks = std::iter::once(self).chain(&self.others).enumerate();
         let present = disks.filter(|(number, _)| self.absent != Some(*number));
         let areas = |disk: &Device| match disk.stored.as_ref().and_then(DevicePools::new) {
@@ -139,7 +140,7 @@ pub struct DeviceCounts {
 
 impl DeviceCounts {
     /// Counts what a node did.
-    pub fn add_node(&mut self, metrics: &Metrics) {
+    pub(crate) fn add_node(&mut self, metrics: &Metrics) {
         let count = |what: DiskCount| metrics.total(|shard| shard.disk[what.index()].get());
         let hits = count(DiskCount::Hits);
         self.hits += hits;

@@ -16,13 +16,13 @@ use crate::workload::draw_range;
 const SETTLING: Duration = Duration::from_secs(60);
 
 /// How long after the last fault everything must be right.
-pub fn after(scene: &Scene) -> Duration {
+pub(crate) fn after(scene: &Scene) -> Duration {
     SETTLING + scene.weather.mutable_ttl
 }
 
 /// Reads everything, twice. Where the origin has called a version by another name, the first reader
 /// may still find that name; whoever comes after it may not.
-pub async fn read_everything(scene: Rc<Scene>, seed: u64) {
+pub(crate) async fn read_everything(scene: Rc<Scene>, seed: u64) {
     let lies = scene.weather.origin.lie_one_in.is_some();
     let mut rng = Rng::from_seed(seed);
     for leniency in [Leniency { errors: false, cuts: lies }, Leniency::NONE] {

@@ -18,7 +18,7 @@ use crate::stage::{FAIR, Stage, Wiring, small_shape};
 use crate::watch::When;
 
 /// How often a seed is a flood, which takes as long as about twenty other seeds.
-pub const ONE_SEED_IN: u64 = 256;
+pub(crate) const ONE_SEED_IN: u64 = 256;
 
 const CLIENTS: usize = 32;
 /// More than the node queues for a listing, and more than its calls in flight.
@@ -33,7 +33,7 @@ const TASKS_PER_CLIENT_MAX: usize = 4;
 const SETTLE_TIME: Duration = Duration::from_secs(300);
 
 /// Whether a seed plays a flood.
-pub fn is_flood(seed: u64) -> bool {
+pub(crate) fn is_flood(seed: u64) -> bool {
     seed % ONE_SEED_IN == ONE_SEED_IN - 1
 }
 
@@ -51,7 +51,7 @@ pub struct Flood {
 }
 
 /// Plays the flood of a seed.
-pub fn run(seed: u64) -> Outcome {
+pub(crate) fn run(seed: u64) -> Outcome {
     let mut rng = Rng::from_seed(seed);
     let shards = 1 + rng.below(3) as u16;
     let calls_max = [1, 2, 8, usize::MAX][rng.below(4) as usize];

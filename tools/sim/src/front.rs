@@ -24,7 +24,7 @@ use nilas_shards::{Listener, Reactor, Socket};
 use tokio::sync::Notify;
 
 /// The address of every front. Each has its own port.
-pub const FRONT_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 168, 0, 2));
+pub(crate) const FRONT_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 168, 0, 2));
 /// The longest that a front refuses connections after its origin was unreachable.
 const REFUSAL_US_MAX: u64 = 20_000;
 /// The longest idle timeout, if a connection has one. It is close to the pauses between a client's requests.
@@ -44,7 +44,7 @@ struct Front {
 
 /// Starts a front on `reactor`, and returns a port whose reads reach the queue of `origin` through it.
 /// `clock` is the node's.
-pub fn start(reactor: &Reactor, origin: OriginPort, clock: &Clock, seed: u64) -> OriginPort {
+pub(crate) fn start(reactor: &Reactor, origin: OriginPort, clock: &Clock, seed: u64) -> OriginPort {
     let listener = reactor.listen(SocketAddr::new(FRONT_IP, 0)).expect("a simulated port is free");
     let address = listener.local_address().expect("a listener has an address");
     let mut rng = Rng::from_seed(seed ^ u64::from_be_bytes(*b"quirks  "));

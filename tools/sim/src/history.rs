@@ -26,7 +26,7 @@ impl VersionId {
     }
 
     /// The version that an ETag names; what follows a dash is an alias's mark.
-    pub fn of_etag(etag: &str) -> Option<VersionId> {
+    pub(crate) fn of_etag(etag: &str) -> Option<VersionId> {
         let inner = etag.strip_prefix('"')?.strip_suffix('"')?;
         let number = inner.split('-').next()?;
         u64::from_str_radix(number, 16).ok().map(VersionId)
@@ -224,7 +224,7 @@ impl History {
     }
 
     /// Notes that something was wrong.
-    pub fn violation(&mut self, what: impl Into<String>) {
+    pub(crate) fn violation(&mut self, what: impl Into<String>) {
         let at_ms = self.clock.now().0 / 1_000_000;
         self.violations.push(format!("at {at_ms} ms: {}", what.into()));
     }
@@ -238,7 +238,7 @@ impl History {
     }
 
     /// A version that nobody has seen yet.
-    pub fn draw_version(&mut self, key: KeyId, length: u64) -> VersionId {
+    pub(crate) fn draw_version(&mut self, key: KeyId, length: u64) -> VersionId {
         self.versions.push(Version { key, length });
         VersionId(self.versions.len() as u64)
     }
@@ -284,7 +284,7 @@ impl History {
     /// The node has ended, and all that it sent has arrived. What it had sent to the origin and not
     /// heard of ends too, and with the node the holds on keys whose writes were of unknown outcome; a
     /// device remembers those, and where it may lose them the next node holds every key.
-    pub fn node_ends(&mut self, device_may_lose: bool) {
+    pub(crate) fn node_ends(&mut self, device_may_lose: bool) {
         let now = self.now();
         if device_may_lose {
             self.held.extend(0..self.keys.len());
@@ -306,7 +306,7 @@ impl History {
     }
 
     /// The current version of a key.
-    pub fn current(&self, key: KeyId) -> Option<VersionId> {
+    pub(crate) fn current(&self, key: KeyId) -> Option<VersionId> {
         self.current[key.0]
     }
 
@@ -318,7 +318,7 @@ impl History {
 
     /// What becomes of a write may be unknown, or a question of before it be repeated: for that time
     /// each reader asks for itself.
-    pub fn keep_readers_apart(&mut self, key: KeyId) {
+    pub(crate) fn keep_readers_apart(&mut self, key: KeyId) {
         self.unshared[key.0] = self.clock.now().after(self.hold + REPEATING);
     }
 
@@ -336,7 +336,7 @@ impl History {
     /// Whether the readers of a key must share one answer. Not while the origin works on a write: the
     /// node may have given it up already, so that who asks from then on asks anew. Nor while the node
     /// has one and the origin does not yet: readers ask anew from before it is relayed on.
-    pub fn readers_share(&self, key: KeyId) -> bool {
+    pub(crate) fn readers_share(&self, key: KeyId) -> bool {
         let is_under_way = |write: &Write| match write.arrived {
             Some(_) => write.replied.is_none(),
             None => write.may_be_relayed() && write.over.is_none(),
@@ -351,29 +351,29 @@ impl History {
     }
 
     /// The key of a name.
-    pub fn key_named(&self, name: &str) -> Option<KeyId> {
+    pub(crate) fn key_named(&self, name: &str) -> Option<KeyId> {
         self.keys.iter().position(|key| key.name == name).map(KeyId)
     }
 
     /// When the last purge of a key was begun that was acknowledged before a moment.
-    pub fn last_purge(&self, key: KeyId, before: Moment) -> Option<Moment> {
+    pub(crate) fn last_purge(&self, key: KeyId, before: Moment) -> Option<Moment> {
         let name = &self.keys[key.0].name;
         let known = self.purges.iter().filter(|purged| purged.acknowledged < before);
         known.filter(|it| it.purge.scope.contains(name)).map(|it| it.begun).max()
     }
 
     /// Whether a key was ever purged, or is being purged.
-    pub fn was_purged(&self, key: KeyId) -> bool {
+    pub(crate) fn was_purged(&self, key: KeyId) -> bool {
         self.purge_began[key.0]
     }
 
     /// A purge of a key begins.
-    pub fn begin_purge(&mut self, key: KeyId) {
+    pub(crate) fn begin_purge(&mut self, key: KeyId) {
         self.purge_began[key.0] = true;
     }
 
     /// The writes to a key by clients of the node, as begun.
-    pub fn client_writes(&self, key: KeyId) -> impl Iterator<Item = &Write> {
+    pub(crate) fn client_writes(&self, key: KeyId) -> impl Iterator<Item = &Write> {
         self.writes.iter().filter(move |write| write.key == key && write.author == Author::Client)
     }
 }

@@ -3,8 +3,8 @@
 //! may be seen by a read that began then (`sight`). What a range means is `range`, written anew here
 //! so that the node's own reading of it is judged too.
 
-pub mod range;
-pub mod sight;
+pub(crate) mod range;
+mod sight;
 
 use nilas_base::ByteRange;
 
@@ -17,7 +17,7 @@ use range::{Wanted, wanted};
 
 /// A read, and when it was.
 #[derive(Clone, Debug)]
-pub struct Read {
+pub(crate) struct Read {
     /// Of which key.
     pub key: KeyId,
     /// What was asked.
@@ -41,7 +41,7 @@ impl Leniency {
 }
 
 /// Judges an answer to a read.
-pub fn judge(history: &mut History, read: &Read, answer: &Answer, leniency: Leniency) {
+pub(crate) fn judge(history: &mut History, read: &Read, answer: &Answer, leniency: Leniency) {
     history.note(|| {
         let (ask, head) = (&read.ask, &answer.head);
         let began_us = read.began.at.0 / 1000;

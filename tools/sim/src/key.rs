@@ -53,7 +53,7 @@ const METADATA_NAMES: [&str; 3] =
 const DATA_NAMES: [&str; 2] = ["db/t/data/a.parquet", "db/t/data/p=1/b.parquet"];
 
 /// The keys of one run, at least one.
-pub fn draw_keys(rng: &mut Rng) -> Vec<Key> {
+pub(crate) fn draw_keys(rng: &mut Rng) -> Vec<Key> {
     let take = |names: &[&str], count: u64, nature| {
         let names = names.iter().take(count as usize);
         names.map(|name| Key::new(*name, nature)).collect::<Vec<_>>()

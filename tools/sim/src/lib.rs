@@ -9,7 +9,7 @@
 pub mod batch;
 pub mod client;
 pub mod cluster;
-pub mod content;
+mod content;
 pub mod device;
 mod final_pass;
 pub mod flood;
@@ -20,7 +20,7 @@ pub mod key;
 pub mod mistake;
 pub mod never_worse;
 pub mod node;
-pub mod origin;
+mod origin;
 mod reader;
 mod restart;
 pub mod run;

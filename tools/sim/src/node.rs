@@ -32,9 +32,9 @@ use crate::scenario::{Scenario, SmallBudget, SmallDevice, SmallGeometry};
 use crate::watch::{Sight, Watch, When};
 
 /// The key that clients sign with, and its secret.
-pub const KEYS: (&str, &str) = ("AKSIMULATED", "simulated-secret");
+pub(crate) const KEYS: (&str, &str) = ("AKSIMULATED", "simulated-secret");
 /// Where the node listens.
-pub const ADDRESS: &str = "127.0.0.1:9000";
+pub(crate) const ADDRESS: &str = "127.0.0.1:9000";
 /// The port on which a node with block devices serves them.
 pub(crate) const NBD_PORT: u16 = 10809;
 /// What the node calls the origin.
@@ -127,7 +127,11 @@ pub(crate) struct Placement<'a> {
 
 impl<'a> Placement<'a> {
     /// Of the only node in its world.
-    pub fn alone(shape: &NodeShape, calls_max: usize, front: Option<&'a Reactor>) -> Placement<'a> {
+    pub(crate) fn alone(
+        shape: &NodeShape,
+        calls_max: usize,
+        front: Option<&'a Reactor>,
+    ) -> Placement<'a> {
         let (config, address) = (config(shape), address());
         Placement {
             config,
@@ -144,7 +148,7 @@ impl<'a> Placement<'a> {
     }
 
     /// The same with at most so many requests in flight at the origin, if given.
-    pub fn with_origin_limit(mut self, requests_max: Option<usize>) -> Placement<'a> {
+    pub(crate) fn with_origin_limit(mut self, requests_max: Option<usize>) -> Placement<'a> {
         if let Some(requests_max) = requests_max {
             self.config.origin.in_flight_requests_max = requests_max;
         }
@@ -245,7 +249,7 @@ fn watch(shard: Rc<Shard>) -> Watch {
 
 /// The limit on calls in flight for a seed: tiny in a quarter of the seeds, so that every lane fills up. It has its own
 /// random sequence and changes no other draw.
-pub fn draw_calls_max(seed: u64) -> usize {
+pub(crate) fn draw_calls_max(seed: u64) -> usize {
     match Rng::from_seed(!seed).below(8) {
         draw @ (0 | 1) => draw as usize + 1,
         _ => usize::MAX,
@@ -270,12 +274,12 @@ fn draw_hot_reads_min(seed: u64) -> u32 {
 }
 
 /// Where the node listens.
-pub fn address() -> SocketAddr {
+pub(crate) fn address() -> SocketAddr {
     ADDRESS.parse().expect("an address")
 }
 
 /// The budget of which so many bytes are left for an arena of such sectors, beside its tables.
-pub fn with_tables(arena_bytes: u64, sector_bytes: u64) -> u64 {
+pub(crate) fn with_tables(arena_bytes: u64, sector_bytes: u64) -> u64 {
     INDEX_BYTES_FIXED + arena_bytes / sector_bytes * (sector_bytes + INDEX_BYTES_PER_SECTOR_MAX)
 }
 

@@ -9,7 +9,7 @@ use crate::scenario::{RestartWeather, happens};
 
 /// What is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub(crate) enum Change {
     /// The node ends; with its device's power, or not.
     End {
         /// Whether the device loses its power.
@@ -20,7 +20,7 @@ pub enum Change {
 }
 
 /// The changes of one run.
-pub struct Restarts {
+pub(crate) struct Restarts {
     weather: RestartWeather,
     rng: Rng,
     left: u64,
@@ -30,13 +30,13 @@ pub struct Restarts {
 
 impl Restarts {
     /// The changes from now on.
-    pub fn new(weather: RestartWeather, mut rng: Rng, now: Monotonic) -> Restarts {
+    pub(crate) fn new(weather: RestartWeather, mut rng: Rng, now: Monotonic) -> Restarts {
         let next = now.after(draw_up_to(&mut rng, weather.apart_max));
         Restarts { left: weather.count_max, weather, rng, next, is_down: false }
     }
 
     /// What is due now, if anything is; once.
-    pub fn due(&mut self, now: Monotonic) -> Option<Change> {
+    pub(crate) fn due(&mut self, now: Monotonic) -> Option<Change> {
         match self.is_down {
             _ if now < self.next => None,
             true => Some(self.begin(now)),
@@ -52,7 +52,7 @@ impl Restarts {
     }
 
     /// The faults are over: a node that has ended is followed by another, and sometimes one ends for the last time.
-    pub fn last(&mut self, now: Monotonic) -> Vec<Change> {
+    pub(crate) fn last(&mut self, now: Monotonic) -> Vec<Change> {
         let mut changes = Vec::new();
         if self.weather.count_max > 0 && !self.is_down && self.rng.chance(1, 2) {
             let cuts_power = happens(&mut self.rng, self.weather.power_cut_one_in);

@@ -51,7 +51,7 @@ pub struct Outcome {
 }
 
 /// What the actors of a run share.
-pub struct Scene {
+pub(crate) struct Scene {
     /// Runs the clients.
     pub reactor: Reactor,
     /// What has happened.
@@ -72,7 +72,7 @@ pub struct Scene {
 
 impl Scene {
     /// Which failures of reads are nobody's fault.
-    pub fn leniency(&self) -> Leniency {
+    pub(crate) fn leniency(&self) -> Leniency {
         let weather = &self.weather;
         let writes = weather.crowd.write_one_in.is_some() || weather.crowd.strange_writes > 0;
         let restarts = weather.device.is_some_and(|device| device.restarts.count_max > 0);
@@ -84,7 +84,7 @@ impl Scene {
     }
 
     /// Starts an actor.
-    pub fn act(self: &Rc<Self>, actor: impl Future<Output = ()> + 'static) {
+    pub(crate) fn act(self: &Rc<Self>, actor: impl Future<Output = ()> + 'static) {
         let scene = Rc::clone(self);
         scene.acting.set(scene.acting.get() + 1);
         self.reactor.spawn(async move {
@@ -96,7 +96,7 @@ impl Scene {
 
 /// Runs a seed, with a cache device if it is among those that have one, and keeps a journal of it or not.
 /// With `reshards`, every restart draws a shard count.
-pub fn run(seed: u64, share: DeviceShare, keeps_journal: bool, reshards: bool) -> Outcome {
+pub(crate) fn run(seed: u64, share: DeviceShare, keeps_journal: bool, reshards: bool) -> Outcome {
     let mut rng = Rng::from_seed(seed);
     let weather = Scenario::draw(&mut rng).with_device(seed, share);
     let weather = if reshards { weather.for_resharding(seed) } else { weather };

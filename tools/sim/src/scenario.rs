@@ -14,7 +14,8 @@ use nilas_shards::area::AreaPolicies;
 use nilas_shards::carry_over::CarryOverKind;
 use nilas_shards::eviction::EvictionKind;
 
-pub use device::{DeviceShare, DeviceWeather, RestartWeather, SmallDevice};
+pub use device::{DeviceShare, SmallDevice};
+pub(crate) use device::{DeviceWeather, RestartWeather};
 
 /// One run.
 #[derive(Clone, Debug)]
@@ -146,7 +147,7 @@ impl Steady {
 
 impl OriginWeather {
     /// The same origin without faults.
-    pub fn fair(self) -> OriginWeather {
+    pub(crate) fn fair(self) -> OriginWeather {
         OriginWeather {
             silent_one_in: None,
             error_one_in: None,
@@ -158,7 +159,7 @@ impl OriginWeather {
     }
 
     /// Whether reads can fail for a fault of the origin's: too many lost answers are one, too.
-    pub fn fails_reads(&self) -> bool {
+    pub(crate) fn fails_reads(&self) -> bool {
         let faults = [
             self.silent_one_in,
             self.error_one_in,
@@ -269,7 +270,7 @@ fn draw_network(rng: &mut Rng) -> NetworkCondition {
 }
 
 /// One of these.
-pub fn pick(rng: &mut Rng, choices: &[u64]) -> u64 {
+pub(crate) fn pick(rng: &mut Rng, choices: &[u64]) -> u64 {
     choices[rng.below(choices.len() as u64) as usize]
 }
 
@@ -280,6 +281,6 @@ fn maybe(rng: &mut Rng, numerator: u64, denominator: u64, choices: &[u64]) -> Op
 }
 
 /// Whether something happens that happens once in so many times.
-pub fn happens(rng: &mut Rng, one_in: Option<u64>) -> bool {
+pub(crate) fn happens(rng: &mut Rng, one_in: Option<u64>) -> bool {
     one_in.is_some_and(|one_in| rng.chance(1, one_in))
 }

@@ -81,7 +81,7 @@ pub(crate) struct Wiring {
 }
 
 impl Wiring {
-    pub const DEFAULT: Wiring =
+    pub(crate) const DEFAULT: Wiring =
         Wiring { calls_max: usize::MAX, disks: 1, has_front: false, origin_limit: None };
 }
 

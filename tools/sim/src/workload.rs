@@ -22,7 +22,7 @@ const HOT_READS: usize = 3;
 const REQUEST_MAX: Duration = Duration::from_secs(150);
 
 /// One client.
-pub struct Actor {
+pub(crate) struct Actor {
     pub(crate) scene: Rc<Scene>,
     pub(crate) rng: Rng,
     pub(crate) connection: Option<Connection>,
@@ -36,14 +36,14 @@ pub struct Actor {
 
 impl Actor {
     /// A client without a connection.
-    pub fn new(scene: Rc<Scene>, rng: Rng) -> Actor {
+    pub(crate) fn new(scene: Rc<Scene>, rng: Rng) -> Actor {
         let keys = scene.history.borrow().keys.len();
         let more_rng = Rng::from_seed(!rng.clone().next_u64());
         Actor { scene, rng, connection: None, seen: vec![None; keys], aim: None, more_rng }
     }
 
     /// Does what it does.
-    pub async fn act(mut self) {
+    pub(crate) async fn act(mut self) {
         let crowd = self.scene.weather.crowd;
         for _ in 0..crowd.steps {
             let pause_us = self.rng.below(crowd.pause_us_max);
@@ -164,7 +164,11 @@ impl Actor {
 
 impl Scene {
     /// What a request comes to, if it comes to something in time.
-    pub async fn in_time<T>(&self, what: &str, request: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn in_time<T>(
+        &self,
+        what: &str,
+        request: impl Future<Output = T>,
+    ) -> Option<T> {
         let mut request = std::pin::pin!(request);
         loop {
             let leaps = self.leaps.get();
@@ -183,7 +187,7 @@ impl Scene {
 }
 
 /// Writes mutable keys behind the node's back.
-pub async fn stranger(scene: Rc<Scene>, mut rng: Rng) {
+pub(crate) async fn stranger(scene: Rc<Scene>, mut rng: Rng) {
     let crowd = scene.weather.crowd;
     let mutable: Vec<KeyId> = {
         let history = scene.history.borrow();
@@ -204,7 +208,7 @@ pub async fn stranger(scene: Rc<Scene>, mut rng: Rng) {
 }
 
 /// An object's length: often at a border.
-pub fn draw_length(rng: &mut Rng, weather: &Scenario) -> u64 {
+pub(crate) fn draw_length(rng: &mut Rng, weather: &Scenario) -> u64 {
     let most = weather.crowd.object_bytes_max;
     let unit = pick(rng, &[weather.geometry.block_bytes, weather.geometry.data_sector_bytes]);
     match rng.below(6) {
@@ -216,7 +220,7 @@ pub fn draw_length(rng: &mut Rng, weather: &Scenario) -> u64 {
 }
 
 /// A range of an object of about this length, in any form, sensible or not.
-pub fn draw_range(rng: &mut Rng, length: u64, unit: u64) -> String {
+pub(crate) fn draw_range(rng: &mut Rng, length: u64, unit: u64) -> String {
     let start = match rng.chance(1, 3) {
         true => (rng.below(length / unit + 2) * unit).saturating_sub(rng.below(2)),
         false => rng.below(length + 3),

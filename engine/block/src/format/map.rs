@@ -19,7 +19,7 @@ const SLOT_BITS: u32 = 7;
 
 /// A pack that holds at least one of the map's chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pack {
+pub(crate) struct Pack {
     /// Its ID.
     pub id: ObjectId,
     /// The chunks that it was written with.
@@ -148,12 +148,12 @@ impl ChunkMap {
     }
 
     /// The size of the allocated chunks.
-    pub fn allocated_bytes(&self) -> u64 {
+    pub(crate) fn allocated_bytes(&self) -> u64 {
         self.places.len() as u64 * CHUNK_BYTES
     }
 
     /// The packs with live chunks.
-    pub fn packs(&self) -> impl Iterator<Item = &Pack> {
+    pub(crate) fn packs(&self) -> impl Iterator<Item = &Pack> {
         self.packs.iter().filter(|pack| pack.live > 0)
     }
 
@@ -163,13 +163,13 @@ impl ChunkMap {
     }
 
     /// The pack that holds a chunk.
-    pub fn pack_of(&self, chunk: u32) -> Option<ObjectId> {
+    pub(crate) fn pack_of(&self, chunk: u32) -> Option<ObjectId> {
         self.places.get(&chunk).map(|place| self.resolve(*place).0.id)
     }
 
     /// The first allocated bytes within a range of the device, as far as they are consecutive in one pack, and of at
     /// most `chunks_max` chunks.
-    pub fn first_run(&self, range: ByteRange, chunks_max: u32) -> Option<Run> {
+    pub(crate) fn first_run(&self, range: ByteRange, chunks_max: u32) -> Option<Run> {
         let chunks = (range.start / CHUNK_BYTES) as u32..range.end.div_ceil(CHUNK_BYTES) as u32;
         let mut places = self.places.range(chunks);
         let (&first, &place) = places.next()?;

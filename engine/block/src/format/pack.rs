@@ -45,21 +45,21 @@ impl PackIndex {
 }
 
 /// Writes a pack.
-pub struct PackBuilder {
+pub(crate) struct PackBuilder {
     index: PackIndex,
     bytes: Vec<u8>,
 }
 
 impl PackBuilder {
     /// With memory for so many chunks.
-    pub fn new(incarnation: u64, id: ObjectId, chunks: usize) -> PackBuilder {
+    pub(crate) fn new(incarnation: u64, id: ObjectId, chunks: usize) -> PackBuilder {
         let capacity = chunks * STORED_CHUNK_BYTES as usize + INDEX_BYTES_MAX as usize;
         let index = PackIndex { incarnation, id, chunks: Vec::with_capacity(chunks) };
         PackBuilder { index, bytes: Vec::with_capacity(capacity) }
     }
 
     /// Adds a chunk. Each bit of `lost_pages` marks a page whose content is unknown: it gets a wrong checksum.
-    pub fn push(&mut self, chunk: u32, content: &[u8], lost_pages: u16) {
+    pub(crate) fn push(&mut self, chunk: u32, content: &[u8], lost_pages: u16) {
         assert_eq!(content.len() as u64, CHUNK_BYTES);
         for (number, page) in (0..).zip(content.chunks_exact(PAGE)) {
             let place = u64::from(chunk) * CHUNK_PAGES + number;
@@ -72,7 +72,7 @@ impl PackBuilder {
     }
 
     /// The object's content, and its chunks.
-    pub fn finish(mut self) -> (Bytes, Vec<u32>) {
+    pub(crate) fn finish(mut self) -> (Bytes, Vec<u32>) {
         self.bytes.extend_from_slice(&seal(MAGIC, &self.index));
         (self.bytes.into(), self.index.chunks)
     }

@@ -11,7 +11,7 @@ const VERSION: u8 = 1;
 
 /// The header of a record. A write's data follows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Record {
+pub(crate) struct Record {
     /// Whether the range is set to zeros.
     pub is_trim: bool,
     /// The device's incarnation.
@@ -26,10 +26,10 @@ pub struct Record {
 
 impl Record {
     /// The length of the header.
-    pub const BYTES: usize = 42;
+    pub(crate) const BYTES: usize = 42;
 
     /// The version, `is_trim`, and the other fields as little-endian numbers.
-    pub fn encode(&self) -> [u8; Record::BYTES] {
+    pub(crate) fn encode(&self) -> [u8; Record::BYTES] {
         let mut bytes = [0; Record::BYTES];
         let mut rest = &mut bytes[..];
         rest.put_slice(&[VERSION, self.is_trim.into()]);

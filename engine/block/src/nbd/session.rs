@@ -57,7 +57,7 @@ impl Session {
         let ((report, opened), (is_open, closed)) = (oneshot::channel(), oneshot::channel::<()>());
         let owned_name = name.to_owned();
         drop(blocks.run_at_home(name, move |devices| async move {
-            match devices.open_for(&owned_name, &client.description).await {
+            match devices.open(&owned_name, &client.description).await {
                 Ok(handle) => {
                     let (size_bytes, is_read_only) = (handle.size(), handle.is_read_only());
                     let _ = report.send(Ok((Export { size_bytes, is_read_only }, handle.writer)));

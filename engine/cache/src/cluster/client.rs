@@ -24,16 +24,16 @@ use crate::shard::Shard;
 use crate::source::Verdict;
 
 /// How long an unused connection stays open.
-pub const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
+pub(crate) const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
 /// The peer timeout is measured in this many steps, so that a pause of this node counts as only one step.
-pub const TIMEOUT_STEPS: u32 = 4;
+pub(crate) const TIMEOUT_STEPS: u32 = 4;
 /// The peer timeouts for which a silent peer's connection stays open while it has calls. A read can fall back to the
 /// origin, but a lost call can fail a client's write.
 const CALL_TIMEOUTS_MAX: u32 = 6;
 
 /// The object that a request is about, and on whose behalf.
 #[derive(Clone, Copy)]
-pub struct Subject<'a> {
+pub(crate) struct Subject<'a> {
     pub name: NameRef<'a>,
     pub signer: &'a Signer,
     /// Whether this is an internal read, and not a client's.
@@ -41,14 +41,14 @@ pub struct Subject<'a> {
 }
 
 /// A peer's response, and the object bytes that follow it.
-pub struct Reply {
+pub(crate) struct Reply {
     pub response: Response,
     pub body: AnswerBody,
 }
 
 /// The requests of one shard to one peer.
 #[derive(Default)]
-pub struct Connection {
+pub(crate) struct Connection {
     queue: Rc<SendQueue>,
     streams: RefCell<HashMap<u32, Stream>>,
     last_stream: Cell<u32>,
@@ -64,18 +64,18 @@ enum Stream {
 }
 
 /// Converts a range to its wire format.
-pub fn span_of(range: ByteRange) -> Span {
+pub(crate) fn span_of(range: ByteRange) -> Span {
     Span { start: range.start, length: range.len() }
 }
 
 /// A received range; `None` if it ends beyond `length`.
-pub fn range_of(span: Span, length: u64) -> Option<ByteRange> {
+pub(crate) fn range_of(span: Span, length: u64) -> Option<ByteRange> {
     let end = span.start.checked_add(span.length).filter(|end| *end <= length)?;
     Some(ByteRange::new(span.start, end))
 }
 
 /// Sends a request, unless the peer's circuit breaker is open, and waits for the response.
-pub async fn request(
+pub(crate) async fn request(
     shard: &Rc<Shard>,
     peer: &Arc<Peer>,
     subject: Subject<'_>,
@@ -110,7 +110,7 @@ pub async fn request(
 }
 
 /// Sends an opaque request. The circuit breaker does not apply, since no origin could take the request instead.
-pub async fn call(
+pub(crate) async fn call(
     shard: &Rc<Shard>,
     peer: &Arc<Peer>,
     request: Bytes,

@@ -23,30 +23,30 @@ const PROBE_PAUSE: Duration = Duration::from_millis(500);
 
 /// The outcome of all shards' attempts to connect to one peer.
 #[derive(Debug, Default)]
-pub struct DialWatch {
+pub(crate) struct DialWatch {
     is_failing: AtomicBool,
     failed: Notify,
     given_up: Notify,
 }
 
 impl DialWatch {
-    pub fn note_success(&self) {
+    pub(crate) fn note_success(&self) {
         self.is_failing.store(false, Ordering::Relaxed);
     }
 
-    pub fn note_failure(&self) {
+    pub(crate) fn note_failure(&self) {
         self.is_failing.store(true, Ordering::Relaxed);
         self.failed.notify_one();
     }
 
     /// Completes when the open connections are to be closed.
-    pub async fn given_up(&self) {
+    pub(crate) async fn given_up(&self) {
         self.given_up.notified().await;
     }
 }
 
 /// Checks after each failed attempt whether the failure lasts.
-pub async fn watch(shard: &Rc<Shard>, peer: &Peer) -> Infallible {
+pub(crate) async fn watch(shard: &Rc<Shard>, peer: &Peer) -> Infallible {
     loop {
         peer.dials.failed.notified().await;
         if keeps_failing(shard, peer).await {

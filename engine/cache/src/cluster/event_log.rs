@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 const KEPT_BYTES_MAX: usize = 16 << 20;
 
 /// This node's recent events, and each member's position in them.
-pub struct EventLog {
+pub(crate) struct EventLog {
     /// The frames of the events up to `head`, each with its time.
     kept: VecDeque<(Monotonic, Bytes)>,
     kept_bytes: usize,
@@ -33,7 +33,7 @@ pub struct EventLog {
 
 /// A member's position in the log.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Cursor {
+pub(crate) struct Cursor {
     /// The last event that it has acknowledged, or that was logged before it became a member.
     pub acknowledged: u64,
     /// The latest purge that it could not make durable.
@@ -45,7 +45,7 @@ pub struct Cursor {
 }
 
 impl EventLog {
-    pub fn new(kept_max: usize, peer_timeout: Duration) -> EventLog {
+    pub(crate) fn new(kept_max: usize, peer_timeout: Duration) -> EventLog {
         EventLog {
             kept: VecDeque::new(),
             kept_bytes: 0,
@@ -60,7 +60,7 @@ impl EventLog {
     }
 
     /// The number of the latest event.
-    pub fn head(&self) -> u64 {
+    pub(crate) fn head(&self) -> u64 {
         self.head
     }
 
@@ -68,7 +68,7 @@ impl EventLog {
     ///
     /// # Panics
     /// If the event does not fit into a frame.
-    pub fn append(&mut self, event: Event, now: Monotonic) -> u64 {
+    pub(crate) fn append(&mut self, event: Event, now: Monotonic) -> u64 {
         self.head += 1;
         let ends = match event {
             Event::BeginWrite(_) | Event::BeginPurge(..) => None,
@@ -89,7 +89,7 @@ impl EventLog {
     }
 
     /// The frames from event `next` on; `None` if that one is no longer kept.
-    pub fn frames_from(&self, next: u64) -> Option<impl Iterator<Item = &Bytes>> {
+    pub(crate) fn frames_from(&self, next: u64) -> Option<impl Iterator<Item = &Bytes>> {
         Some(self.kept.range(self.index_of(next)?..).map(|(_, frame)| frame))
     }
 
@@ -99,25 +99,25 @@ impl EventLog {
     }
 
     /// The frames of the writes and purges that started before event `next` and have not ended.
-    pub fn open_before(&self, next: u64) -> impl Iterator<Item = &Bytes> {
+    pub(crate) fn open_before(&self, next: u64) -> impl Iterator<Item = &Bytes> {
         self.open.range(..next).map(|(_, frame)| frame)
     }
 
     /// Sets the live members.
-    pub fn set_members(&mut self, incarnations: impl Iterator<Item = u64>, now: Monotonic) {
+    pub(crate) fn set_members(&mut self, incarnations: impl Iterator<Item = u64>, now: Monotonic) {
         let new = Cursor { acknowledged: self.head, ..Cursor::default() };
         let cursor = |incarnation: u64| self.members.get(&incarnation).copied().unwrap_or(new);
         self.members = incarnations.map(|incarnation| (incarnation, cursor(incarnation))).collect();
         self.release_waiters(now);
     }
 
-    pub fn cursor(&self, incarnation: u64) -> Option<Cursor> {
+    pub(crate) fn cursor(&self, incarnation: u64) -> Option<Cursor> {
         self.members.get(&incarnation).copied()
     }
 
     /// Chooses the first event for a new connection to a member that has applied all up to `seen`: the one after
     /// that, or the next new one if it is not to be replayed or no longer kept.
-    pub fn resume(&mut self, incarnation: u64, seen: Option<u64>) -> u64 {
+    pub(crate) fn resume(&mut self, incarnation: u64, seen: Option<u64>) -> u64 {
         let replayable = seen.filter(|seen| self.index_of(seen.saturating_add(1)).is_some());
         if let (Some(seen), Some(cursor)) = (replayable, self.members.get_mut(&incarnation)) {
             cursor.acknowledged = cursor.acknowledged.min(seen);
@@ -125,7 +125,13 @@ impl EventLog {
         replayable.unwrap_or(self.head) + 1
     }
 
-    pub fn acknowledge(&mut self, incarnation: u64, seen: u64, failed_purge: u64, now: Monotonic) {
+    pub(crate) fn acknowledge(
+        &mut self,
+        incarnation: u64,
+        seen: u64,
+        failed_purge: u64,
+        now: Monotonic,
+    ) {
         if let Some(cursor) = self.members.get_mut(&incarnation) {
             let failed_purge = failed_purge.max(cursor.failed_purge);
             let acknowledged = seen.min(self.head);
@@ -135,12 +141,12 @@ impl EventLog {
         self.release_waiters(now);
     }
 
-    pub fn disconnect(&mut self, incarnation: u64) {
+    pub(crate) fn disconnect(&mut self, incarnation: u64) {
         self.members.entry(incarnation).and_modify(|cursor| cursor.is_connected = false);
     }
 
     /// The age of a member's oldest unacknowledged event, or of the oldest kept one if it is further behind.
-    pub fn lag(&self, cursor: &Cursor, now: Monotonic) -> Duration {
+    pub(crate) fn lag(&self, cursor: &Cursor, now: Monotonic) -> Duration {
         let oldest = self.kept.get(self.index_of(cursor.acknowledged + 1).unwrap_or(0));
         oldest.map_or(Duration::ZERO, |(at, _)| now.since(*at))
     }
@@ -151,21 +157,21 @@ impl EventLog {
     }
 
     /// Whether a member has acknowledged every write that this node has relayed.
-    pub fn is_current(&self, incarnation: u64, now: Monotonic) -> bool {
+    pub(crate) fn is_current(&self, incarnation: u64, now: Monotonic) -> bool {
         self.cursor(incarnation).is_some_and(|it| {
             it.has_responded && it.acknowledged >= self.released && !self.lags(&it, now)
         })
     }
 
     /// Completes once every member that does not lag has acknowledged an event. Time alone does not complete it.
-    pub fn wait_for(&mut self, number: u64, now: Monotonic) -> oneshot::Receiver<()> {
+    pub(crate) fn wait_for(&mut self, number: u64, now: Monotonic) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         self.waiters.insert(number, sender);
         self.release_waiters(now);
         receiver
     }
 
-    pub fn release_waiters(&mut self, now: Monotonic) {
+    pub(crate) fn release_waiters(&mut self, now: Monotonic) {
         if self.waiters.is_empty() {
             return;
         }
@@ -179,12 +185,12 @@ impl EventLog {
     }
 
     /// How many members have not acknowledged an event.
-    pub fn missing_acknowledgements(&self, number: u64) -> u64 {
+    pub(crate) fn missing_acknowledgements(&self, number: u64) -> u64 {
         self.members.values().filter(|cursor| cursor.acknowledged < number).count() as u64
     }
 
     /// How many writes and purges have not ended.
-    pub fn open_count(&self) -> usize {
+    pub(crate) fn open_count(&self) -> usize {
         self.open.len()
     }
 }

@@ -27,31 +27,31 @@ const DIAL_BACK_TIME_MAX: Duration = Duration::from_secs(2);
 const WANTS_PROFILE: u32 = 1;
 
 /// The node that accepted a connection.
-pub struct Welcome {
+pub(crate) struct Welcome {
     pub name: String,
     pub incarnation: u64,
     rank_to_beat: Option<u64>,
 }
 
 /// The state of the acceptor of a control connection.
-pub struct Resume {
+pub(crate) struct Resume {
     /// The last event of this node that it has applied; `None` at first contact.
     pub seen: Option<u64>,
     pub uptime: Duration,
 }
 
 /// How long a peer has to accept a connection, or to acknowledge something on it before it is replaced.
-pub fn connect_time(cluster: &Cluster) -> Duration {
+pub(crate) fn connect_time(cluster: &Cluster) -> Duration {
     CONNECT_TIME_MIN.max(2 * cluster.settings.peer_timeout)
 }
 
 /// How long a handshake may take. Either side may probe a third node during it.
-pub fn handshake_time(cluster: &Cluster) -> Duration {
+pub(crate) fn handshake_time(cluster: &Cluster) -> Duration {
     3 * connect_time(cluster)
 }
 
 /// Connects to a node, which must have `expected_name` if that is given.
-pub async fn dial(
+pub(crate) async fn dial(
     shard: &Rc<Shard>,
     address: SocketAddr,
     expected_name: Option<&str>,
@@ -85,7 +85,7 @@ pub async fn dial(
 }
 
 /// The dialer's half of the introduction.
-pub async fn introduce(
+pub(crate) async fn introduce(
     shard: &Rc<Shard>,
     link: &Link,
     welcome: &Welcome,
@@ -128,7 +128,7 @@ pub async fn introduce(
 }
 
 /// The acceptor's handshake, up to where [`resume`] completes it. Returns the dialer's `Hello`.
-pub async fn accept(shard: &Rc<Shard>, socket: Socket) -> Result<(Link, Hello), LinkError> {
+pub(crate) async fn accept(shard: &Rc<Shard>, socket: Socket) -> Result<(Link, Hello), LinkError> {
     let cluster = &shard.member().shared;
     let link = Link::establish(shard, socket, None, Rc::default()).await?;
     let Handshake::Hello(hello) = message_of(link.receive().await?)? else {
@@ -193,7 +193,7 @@ async fn responds(shard: &Rc<Shard>, member: &Member, limit: Duration) -> bool {
 }
 
 /// The acceptor's last message on a connection that is not for data.
-pub async fn resume(
+pub(crate) async fn resume(
     cluster: &Cluster,
     link: &Link,
     purpose: Purpose,

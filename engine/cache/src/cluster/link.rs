@@ -25,7 +25,7 @@ const SMALL_RECEIVE_BYTES: usize = 4 << 10;
 const SEND_TIME_MIN: Duration = Duration::from_secs(2);
 
 /// A connection. One task at a time may receive, and one at a time may write.
-pub struct Link {
+pub(crate) struct Link {
     shard: Rc<Shard>,
     pub socket: Socket,
     pub queue: Rc<SendQueue>,
@@ -41,7 +41,7 @@ pub struct Link {
 
 impl Link {
     /// Runs the TLS handshake and sends the preamble. `dialled` is the peer's address if this node connected to it.
-    pub async fn establish(
+    pub(crate) async fn establish(
         shard: &Rc<Shard>,
         socket: Socket,
         dialled: Option<IpAddr>,
@@ -74,7 +74,7 @@ impl Link {
     }
 
     /// The next frame. If the future is dropped, the connection can only be closed.
-    pub async fn receive(&self) -> Result<Frame, LinkError> {
+    pub(crate) async fn receive(&self) -> Result<Frame, LinkError> {
         loop {
             if let Some(frame) = self.buffered()? {
                 return Ok(frame);
@@ -84,7 +84,7 @@ impl Link {
     }
 
     /// The next frame, if it has already arrived.
-    pub fn buffered(&self) -> Result<Option<Frame>, LinkError> {
+    pub(crate) fn buffered(&self) -> Result<Option<Frame>, LinkError> {
         let mut frame = self.decoder.borrow_mut().decode()?;
         // Object bytes go into the cache at once, but a service may keep its payload, and with it the whole buffer.
         // A payload that is longer than the receive was assembled in memory of its own.
@@ -97,12 +97,12 @@ impl Link {
     }
 
     /// Sends a message ahead of the queue, while the writer is not running.
-    pub async fn send_message(&self, message: &Message) -> Result<(), LinkError> {
+    pub(crate) async fn send_message(&self, message: &Message) -> Result<(), LinkError> {
         self.send_now(&message.to_frame(0).ok_or(LinkError::Lost)?).await
     }
 
     /// Sends what is queued, until the connection fails.
-    pub async fn write(&self) -> LinkError {
+    pub(crate) async fn write(&self) -> LinkError {
         loop {
             if let Err(error) = self.flush().await {
                 return error;
@@ -112,7 +112,7 @@ impl Link {
     }
 
     /// Sends until the queue is empty.
-    pub async fn flush(&self) -> Result<(), LinkError> {
+    pub(crate) async fn flush(&self) -> Result<(), LinkError> {
         if self.queue.bytes() == 0 {
             return Ok(());
         }

@@ -37,7 +37,7 @@ const SEED_QUIET_TIME: Duration = Duration::from_secs(30);
 const PACKET_BYTES_MAX: usize = 32 << 10;
 
 /// The members as this node knows them.
-pub struct Membership {
+pub(crate) struct Membership {
     foca: Foca<Identity, PostcardCodec, Random, NoCustomBroadcast>,
     effects: AccumulatingRuntime<Identity>,
     /// By deadline, then in the order of their creation.
@@ -58,7 +58,7 @@ pub struct Membership {
 }
 
 /// What [`Membership::settle`] found.
-pub struct Effects {
+pub(crate) struct Effects {
     /// The members, if they have changed.
     pub view: Option<Arc<View>>,
     /// Whether there is a new peer or timer.
@@ -67,7 +67,7 @@ pub struct Effects {
 
 /// An address at which there may be a node that is not a live member.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Contact {
+pub(crate) struct Contact {
     pub address: SocketAddr,
     /// `None` for a seed.
     pub name: Option<String>,
@@ -140,7 +140,7 @@ fn tolerate(result: Result<(), foca::Error>) {
 }
 
 impl Membership {
-    pub fn new(
+    pub(crate) fn new(
         settings: &ClusterSettings,
         incarnation: u64,
         now: UnixMillis,
@@ -171,16 +171,16 @@ impl Membership {
         }
     }
 
-    pub fn view(&self) -> Arc<View> {
+    pub(crate) fn view(&self) -> Arc<View> {
         Arc::clone(&self.view)
     }
 
-    pub fn own(&self) -> &Member {
+    pub(crate) fn own(&self) -> &Member {
         &self.foca.identity().0
     }
 
     /// All other members, live or dead, except those that have shut down.
-    pub fn others(&self) -> impl Iterator<Item = (&Member, State)> {
+    pub(crate) fn others(&self) -> impl Iterator<Item = (&Member, State)> {
         let known = self.foca.iter_membership_state().map(|it| (&it.id().0, it.state()));
         known.filter(|(member, state)| {
             member.name != self.own().name
@@ -189,7 +189,7 @@ impl Membership {
     }
 
     /// Handles a gossip packet; false if it is malformed.
-    pub fn receive(&mut self, packet: &[u8], now: Monotonic, wall: UnixMillis) -> bool {
+    pub(crate) fn receive(&mut self, packet: &[u8], now: Monotonic, wall: UnixMillis) -> bool {
         use foca::Error::{DataTooBig, Decode, MalformedPacket};
         if self.has_left {
             return true;
@@ -214,22 +214,22 @@ impl Membership {
     }
 
     /// Whether no gossip has arrived within `SILENCE_MAX`.
-    pub fn hears_nobody(&self, now: Monotonic) -> bool {
+    pub(crate) fn hears_nobody(&self, now: Monotonic) -> bool {
         self.heard_at.is_none_or(|(at, _)| now.since(at) >= SILENCE_MAX)
     }
 
     /// When gossip last arrived; zero if it never did.
-    pub fn heard_at_wall(&self) -> UnixMillis {
+    pub(crate) fn heard_at_wall(&self) -> UnixMillis {
         self.heard_at.map_or(UnixMillis(0), |(_, wall)| wall)
     }
 
     /// Whether so many members are silent that the fault may be this node's. It ends once they respond or are dead.
-    pub fn has_doubts(&self, now: Monotonic) -> bool {
+    pub(crate) fn has_doubts(&self, now: Monotonic) -> bool {
         self.foca.num_members() > 0 && (self.hears_nobody(now) || self.suspicions.is_outnumbered)
     }
 
     /// Records the zone of this node or of a known member.
-    pub fn set_zone(&mut self, incarnation: u64, zone: Option<&str>) {
+    pub(crate) fn set_zone(&mut self, incarnation: u64, zone: Option<&str>) {
         let Some(zone) = zone.filter(|_| !self.zones.contains_key(&incarnation)) else { return };
         let foca = &self.foca;
         self.zones.retain(|incarnation, _| {
@@ -241,12 +241,12 @@ impl Membership {
     }
 
     /// `None` if the member has no zone, or has not had a connection with this node.
-    pub fn zone_of(&self, member: &Member) -> Option<Arc<str>> {
+    pub(crate) fn zone_of(&self, member: &Member) -> Option<Arc<str>> {
         self.zones.get(&member.incarnation).cloned()
     }
 
     /// Records members as alive, unless something newer is known of them.
-    pub fn add(&mut self, members: impl IntoIterator<Item = Member>) {
+    pub(crate) fn add(&mut self, members: impl IntoIterator<Item = Member>) {
         let own_name = self.own().name.clone();
         let others = members.into_iter().filter(|member| member.name != own_name);
         let updates = others.map(|member| foca::Member::alive(Identity(member)));
@@ -254,7 +254,7 @@ impl Membership {
     }
 
     /// Records that an incarnation has shut down.
-    pub fn remove(&mut self, incarnation: u64) {
+    pub(crate) fn remove(&mut self, incarnation: u64) {
         let found = self.others().find(|(member, _)| member.incarnation == incarnation);
         let update = found.map(|(member, _)| {
             let rank = member.rank.saturating_add(1);
@@ -266,14 +266,14 @@ impl Membership {
 
     /// The rank that a node must exceed to become a live member here, if its name is taken by a record that is dead or
     /// of another incarnation.
-    pub fn rank_to_beat(&self, name: &str, incarnation: u64) -> Option<u64> {
+    pub(crate) fn rank_to_beat(&self, name: &str, incarnation: u64) -> Option<u64> {
         let known = self.foca.iter_membership_state().find(|known| known.id().0.name == name)?;
         let Identity(member) = known.id();
         (known.state() == State::Down || member.incarnation != incarnation).then_some(member.rank)
     }
 
     /// This node as it introduces itself on a connection with this local address.
-    pub fn introduce(&mut self, local: Option<IpAddr>, rank_to_beat: Option<u64>) -> Member {
+    pub(crate) fn introduce(&mut self, local: Option<IpAddr>, rank_to_beat: Option<u64>) -> Member {
         let mut member = self.own().clone();
         if let Some(local) = local.filter(|_| member.address.ip().is_unspecified()) {
             member.address.set_ip(local.to_canonical());
@@ -286,7 +286,7 @@ impl Membership {
     }
 
     /// Moves this node to a later lifecycle state.
-    pub fn advance(&mut self, state: MemberState, now: UnixMillis) {
+    pub(crate) fn advance(&mut self, state: MemberState, now: UnixMillis) {
         let mut member = self.own().clone();
         if state > member.state {
             if state == MemberState::Active {
@@ -312,25 +312,25 @@ impl Membership {
     }
 
     /// Stops taking part, so that this node does not refute its own departure.
-    pub fn leave(&mut self) {
+    pub(crate) fn leave(&mut self) {
         self.has_left = true;
     }
 
-    pub fn has_left(&self) -> bool {
+    pub(crate) fn has_left(&self) -> bool {
         self.has_left
     }
 
-    pub fn set_seeds(&mut self, seeds: Vec<SocketAddr>) {
+    pub(crate) fn set_seeds(&mut self, seeds: Vec<SocketAddr>) {
         self.seeds = seeds.into_iter().map(|address| (address, None)).collect();
     }
 
     /// Records which incarnation responds at a seed's address, which may differ from the address that it advertises.
-    pub fn note_seed(&mut self, address: SocketAddr, incarnation: u64, now: Monotonic) {
+    pub(crate) fn note_seed(&mut self, address: SocketAddr, incarnation: u64, now: Monotonic) {
         self.seeds.entry(address).and_modify(|known| *known = Some((incarnation, now)));
     }
 
     /// The dead members, and the seeds that are not known to be live members.
-    pub fn contacts(&self, now: Monotonic) -> Vec<Contact> {
+    pub(crate) fn contacts(&self, now: Monotonic) -> Vec<Contact> {
         let is_live = |address: SocketAddr| {
             self.view.entries.iter().any(|entry| entry.member.address == address)
         };
@@ -349,7 +349,7 @@ impl Membership {
         seeds.chain(dead.filter(|contact| !is_live(contact.address))).collect()
     }
 
-    pub fn run_timers(&mut self, now: Monotonic) {
+    pub(crate) fn run_timers(&mut self, now: Monotonic) {
         while let Some(due) = self.timers.first_entry().filter(|timer| timer.key().0 <= now) {
             let timer = due.remove();
             if matches!(timer, foca::Timer::ProbeRandomMember(_)) {
@@ -395,16 +395,16 @@ impl Membership {
         bytes.to_vec()
     }
 
-    pub fn next_timer(&self) -> Option<Monotonic> {
+    pub(crate) fn next_timer(&self) -> Option<Monotonic> {
         self.timers.keys().next().map(|(deadline, _)| *deadline)
     }
 
-    pub fn take_new_peers(&mut self) -> Vec<Arc<Peer>> {
+    pub(crate) fn take_new_peers(&mut self) -> Vec<Arc<Peer>> {
         std::mem::take(&mut self.new_peers)
     }
 
     /// Applies the notifications, sends and timers that `foca` has requested since the last call.
-    pub fn settle(&mut self, now: Monotonic) -> Effects {
+    pub(crate) fn settle(&mut self, now: Monotonic) -> Effects {
         let mut has_changed = self.view.own().member != *self.own();
         if has_changed {
             // A change of identity has cancelled the timers of `foca`.

@@ -10,11 +10,11 @@ use crate::object::identity::NameRef;
 
 /// The hash of bucket and key from which all scores of an object are derived.
 #[derive(Clone, Copy, Debug)]
-pub struct KeyHash(u64);
+pub(crate) struct KeyHash(u64);
 
 /// A member's claim to a key. The greater one wins; of equal scores, that of the smaller name.
 #[derive(Clone, Copy, Debug)]
-pub struct Claim<'a> {
+pub(crate) struct Claim<'a> {
     /// `-weight / ln(u)`, where `u` is uniform in (0, 1).
     pub score: f64,
     /// The member.
@@ -23,12 +23,12 @@ pub struct Claim<'a> {
 
 impl KeyHash {
     /// XXH3 of the key, seeded with XXH3 of the bucket.
-    pub fn of(name: NameRef<'_>) -> KeyHash {
+    pub(crate) fn of(name: NameRef<'_>) -> KeyHash {
         KeyHash(xxh3_64_with_seed(name.key.as_bytes(), xxh3_64(name.bucket.as_bytes())))
     }
 
     /// The claim of a member.
-    pub fn claim(self, name: &str, weight: u64) -> Claim<'_> {
+    pub(crate) fn claim(self, name: &str, weight: u64) -> Claim<'_> {
         // With 52 bits, adding the half is exact, so `u` is neither 0 nor 1.
         let bits = xxh3_64_with_seed(name.as_bytes(), self.0) >> 12;
         let u = (bits as f64 + 0.5) / (1_u64 << 52) as f64;
@@ -58,7 +58,7 @@ impl PartialEq for Claim<'_> {
 impl Eq for Claim<'_> {}
 
 /// The owner of a key among members with these names and weights; `None` if all weights are zero.
-pub fn owner<'a>(
+pub(crate) fn owner<'a>(
     key: KeyHash,
     members: impl IntoIterator<Item = (&'a str, u64)>,
 ) -> Option<&'a str> {

@@ -24,7 +24,7 @@ const REPORT_GRACE: Duration = Duration::from_secs(1);
 
 /// The state of all senders, and the holds to pass on.
 #[derive(Default)]
-pub struct Received {
+pub(crate) struct Received {
     /// By incarnation.
     senders: BTreeMap<u64, Sender>,
     open_keys: usize,
@@ -34,14 +34,14 @@ pub struct Received {
 
 /// A write or purge of another node that has not ended.
 #[derive(Clone, Debug)]
-pub enum Open {
+pub(crate) enum Open {
     Write(Arc<Scope>),
     Purge(Purge),
 }
 
 /// One other incarnation.
 #[derive(Default)]
-pub struct Sender {
+pub(crate) struct Sender {
     /// The last event that was applied or given up; `None` before the first contact.
     pub seen: Option<u64>,
     /// The event at which the current connection has caught up; `None` without one.
@@ -69,13 +69,13 @@ pub struct Sender {
 
 impl Sender {
     /// Records that an event has been applied.
-    pub fn advance(&mut self, number: u64, now: Monotonic) {
+    pub(crate) fn advance(&mut self, number: u64, now: Monotonic) {
         if self.seen.is_none_or(|seen| number > seen) {
             (self.seen, self.heard_at_ms) = (Some(number), clock_ms(now));
         }
     }
 
-    pub fn open_numbers(&self) -> Vec<u64> {
+    pub(crate) fn open_numbers(&self) -> Vec<u64> {
         self.open.keys().copied().collect()
     }
 
@@ -89,7 +89,7 @@ fn clock_ms(now: Monotonic) -> i64 {
 }
 
 impl Received {
-    pub fn sender(&mut self, incarnation: u64) -> &mut Sender {
+    pub(crate) fn sender(&mut self, incarnation: u64) -> &mut Sender {
         if self.senders.len() >= SENDERS_MAX
             && !self.senders.contains_key(&incarnation)
             && let Some((_, oldest)) = self.oldest_inactive()
@@ -105,26 +105,26 @@ impl Received {
     }
 
     /// The incarnations whose open writes and purges are in force.
-    pub fn active(&self) -> Vec<u64> {
+    pub(crate) fn active(&self) -> Vec<u64> {
         self.senders.iter().filter(|(_, it)| it.is_active).map(|(id, _)| *id).collect()
     }
 
     /// Whether an incarnation is connected, and all that it had logged before has been applied.
-    pub fn has_caught_up(&self, incarnation: u64) -> bool {
+    pub(crate) fn has_caught_up(&self, incarnation: u64) -> bool {
         let sender = self.senders.get(&incarnation);
         sender.is_some_and(|it| it.catches_up_at.is_some() && it.seen >= it.catches_up_at)
     }
 
-    pub fn placement(&self, incarnation: u64) -> Option<u64> {
+    pub(crate) fn placement(&self, incarnation: u64) -> Option<u64> {
         self.senders.get(&incarnation)?.placement
     }
 
-    pub fn layout(&self, incarnation: u64) -> Option<LayoutUse> {
+    pub(crate) fn layout(&self, incarnation: u64) -> Option<LayoutUse> {
         self.senders.get(&incarnation)?.layout
     }
 
     /// Records the start of a write or purge. Returns what to hold, or `None` if it is already open.
-    pub fn begin(&mut self, incarnation: u64, number: u64, mut open: Open) -> Option<Open> {
+    pub(crate) fn begin(&mut self, incarnation: u64, number: u64, mut open: Open) -> Option<Open> {
         if self.sender(incarnation).open.contains_key(&number) {
             return None;
         }
@@ -139,7 +139,7 @@ impl Received {
     }
 
     /// Removes an open write or purge, and returns what it held.
-    pub fn end(&mut self, incarnation: u64, number: u64) -> Option<Open> {
+    pub(crate) fn end(&mut self, incarnation: u64, number: u64) -> Option<Open> {
         let open = self.sender(incarnation).open.remove(&number)?;
         if let Open::Write(scope) = &open {
             self.open_keys -= key_count(scope);
@@ -148,12 +148,12 @@ impl Received {
     }
 
     /// How many writes and purges of other nodes are open.
-    pub fn open_count(&self) -> usize {
+    pub(crate) fn open_count(&self) -> usize {
         self.senders.values().map(|sender| sender.open.len()).sum()
     }
 
     /// Records a hold, to pass it on.
-    pub fn note_hold(&mut self, scope: &Scope, until: Monotonic) {
+    pub(crate) fn note_hold(&mut self, scope: &Scope, until: Monotonic) {
         let mut extend = |key: Option<&String>| {
             let key = key.filter(|_| self.holds.len() < HELD_KEYS_MAX);
             if self.holds.len() < 2 * HELD_KEYS_MAX {
@@ -168,7 +168,7 @@ impl Received {
     }
 
     /// What another node needs in case it missed events of a third: the holds, and how far each incarnation got.
-    pub fn summary(&self, now: Monotonic) -> Vec<Control> {
+    pub(crate) fn summary(&self, now: Monotonic) -> Vec<Control> {
         let holds = self.holds.iter().filter(|(_, until)| now < **until);
         let holds = holds.map(|((bucket, key), until)| {
             let scope = Scope { bucket: bucket.clone(), keys: key.clone().map(|key| vec![key]) };
@@ -184,7 +184,7 @@ impl Received {
     }
 
     /// Records the last event of an incarnation that another node has received.
-    pub fn note_progress(&mut self, report: Progress, now: Monotonic, uptime: Duration) {
+    pub(crate) fn note_progress(&mut self, report: Progress, now: Monotonic, uptime: Duration) {
         let age_ms = i64::try_from(report.age_ms).unwrap_or(i64::MAX);
         let heard_at_ms = clock_ms(now).saturating_sub(age_ms);
         // Nothing that was learnt before this node's start is trusted. The eighth allows for clock drift.
@@ -203,7 +203,7 @@ impl Received {
     }
 
     /// Drops expired holds, and says whether reported events have not arrived in time. They are then given up.
-    pub fn find_gap(&mut self, now: Monotonic) -> bool {
+    pub(crate) fn find_gap(&mut self, now: Monotonic) -> bool {
         self.holds.retain(|_, until| now < *until);
         let mut has_gap = false;
         for sender in self.senders.values_mut() {
@@ -219,7 +219,7 @@ impl Received {
     }
 
     /// Whether another node has reported an event that has neither arrived nor been given up.
-    pub fn awaits_events(&self) -> bool {
+    pub(crate) fn awaits_events(&self) -> bool {
         self.senders.values().any(|sender| sender.reported > sender.known())
     }
 }

@@ -21,7 +21,7 @@ const LOGGED_MAX: usize = 256;
 
 /// Why a connection cannot be used any further.
 #[derive(Debug)]
-pub enum LinkError {
+pub(crate) enum LinkError {
     /// It failed, timed out or was closed.
     Lost,
     /// One side does not accept the other. The text says why, and what to change.
@@ -30,11 +30,11 @@ pub enum LinkError {
 
 impl LinkError {
     /// A valid message that the protocol does not allow at this point.
-    pub fn unexpected() -> LinkError {
+    pub(crate) fn unexpected() -> LinkError {
         LinkError::malformed("it sent an unexpected message")
     }
 
-    pub fn malformed(cause: impl Display) -> LinkError {
+    pub(crate) fn malformed(cause: impl Display) -> LinkError {
         let advice = "only Nilas nodes should reach cluster.listen or be listed in cluster.seeds";
         LinkError::Refused(PeerRefusal::Malformed, format!("{cause}; {advice}"))
     }
@@ -105,7 +105,7 @@ impl From<Rejection> for LinkError {
 
 /// When each refusal was logged, by host and reason.
 #[derive(Default)]
-pub struct RefusalLog(BTreeMap<(String, usize), Monotonic>);
+pub(crate) struct RefusalLog(BTreeMap<(String, usize), Monotonic>);
 
 impl RefusalLog {
     fn is_new(&mut self, host: &str, reason: PeerRefusal, now: Monotonic) -> bool {
@@ -123,7 +123,7 @@ impl super::Cluster {
 }
 
 /// Counts and logs why a connection with `address` ended, if it was refused.
-pub fn report(shard: &Shard, address: &dyn Display, error: &LinkError) {
+pub(crate) fn report(shard: &Shard, address: &dyn Display, error: &LinkError) {
     let LinkError::Refused(reason, text) = error else { return };
     shard.counters.peer_refused(*reason);
     let (cluster, address) = (&shard.member().shared, address.to_string());

@@ -13,7 +13,7 @@ use tokio::sync::{Notify, oneshot};
 const TURN_BYTES: usize = 256 << 10;
 
 #[derive(Default)]
-pub struct SendQueue {
+pub(crate) struct SendQueue {
     items: RefCell<VecDeque<Item>>,
     bytes: Cell<usize>,
     /// The bytes that the first item has sent in its turn.
@@ -30,7 +30,7 @@ enum Item {
     Data { stream: u32, leases: Box<Leases>, taken: oneshot::Sender<()> },
 }
 
-pub enum Piece {
+pub(crate) enum Piece {
     /// An encoded frame, or a part of one whose rest comes next.
     Frame(Bytes),
     /// Object bytes of a stream.
@@ -39,24 +39,24 @@ pub enum Piece {
 
 impl SendQueue {
     /// Queues a message; false if it is too long for a frame.
-    pub fn send(&self, stream: u32, message: &Message) -> bool {
+    pub(crate) fn send(&self, stream: u32, message: &Message) -> bool {
         message.to_frame(stream).map(|frame| self.send_frame(frame)).is_some()
     }
 
     /// Queues an opaque payload; false if it is empty or too long for a frame.
-    pub fn send_opaque(&self, stream: u32, payload: Bytes) -> bool {
+    pub(crate) fn send_opaque(&self, stream: u32, payload: Bytes) -> bool {
         let Some(header) = opaque_header(stream, payload.len()) else { return false };
         self.send_frame(Bytes::copy_from_slice(&header));
         self.send_frame(payload);
         true
     }
 
-    pub fn send_frame(&self, frame: Bytes) {
+    pub(crate) fn send_frame(&self, frame: Bytes) {
         self.push(frame.len(), Item::Frame(frame));
     }
 
     /// Queues object bytes and waits until the writer has taken them; false if the connection has ended.
-    pub async fn send_data(&self, stream: u32, leases: Leases) -> bool {
+    pub(crate) async fn send_data(&self, stream: u32, leases: Leases) -> bool {
         let bytes = leases.iter().map(|lease| HEADER_BYTES + lease.len()).sum();
         let (taken, was_taken) = oneshot::channel();
         self.push(bytes, Item::Data { stream, leases: Box::new(leases), taken });
@@ -72,11 +72,11 @@ impl SendQueue {
     }
 
     /// The queued bytes, with their headers.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes.get()
     }
 
-    pub fn pop(&self) -> Option<Piece> {
+    pub(crate) fn pop(&self) -> Option<Piece> {
         let mut items = self.items.borrow_mut();
         let (bytes, piece) = match items.pop_front()? {
             Item::Frame(frame) => (frame.len(), Piece::Frame(frame)),
@@ -100,7 +100,7 @@ impl SendQueue {
     }
 
     /// Drops what is queued, and all that follows.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.is_closed.set(true);
         self.items.take();
         self.bytes.set(0);

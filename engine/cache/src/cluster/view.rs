@@ -28,11 +28,11 @@ const DONORS_MAX: usize = 3;
 const OUTBOX_MAX: usize = 256;
 
 /// The previous owners of a key, the most recent first.
-pub type Donors = ArrayVec<Arc<Peer>, DONORS_MAX>;
+pub(crate) type Donors = ArrayVec<Arc<Peer>, DONORS_MAX>;
 
 /// The live members, this node among them, ordered by name.
 #[derive(Debug)]
-pub struct View {
+pub(crate) struct View {
     pub entries: Vec<Entry>,
     /// A digest of the names and weights that decide ownership. It leaves out the zones, which gossip does not carry.
     pub placement: u64,
@@ -42,7 +42,7 @@ pub struct View {
 
 /// One live member.
 #[derive(Debug)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub member: Member,
     /// `None` for this node.
     pub peer: Option<Arc<Peer>>,
@@ -52,7 +52,7 @@ pub struct Entry {
 
 /// Another node, from when it becomes a live member until it stops being one.
 #[derive(Debug)]
-pub struct Peer {
+pub(crate) struct Peer {
     pub name: String,
     pub incarnation: u64,
     pub address: SocketAddr,
@@ -68,7 +68,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    pub fn new(member: &Member) -> Peer {
+    pub(crate) fn new(member: &Member) -> Peer {
         Peer {
             name: member.name.clone(),
             incarnation: member.incarnation,
@@ -84,7 +84,7 @@ impl Peer {
     }
 
     /// Queues a message that may be lost.
-    pub fn post(&self, message: Control) {
+    pub(crate) fn post(&self, message: Control) {
         let mut outbox = lock(&self.outbox);
         if outbox.len() == OUTBOX_MAX {
             outbox.pop_front();
@@ -93,40 +93,40 @@ impl Peer {
         self.wake.notify_one();
     }
 
-    pub fn take_posted(&self) -> VecDeque<Control> {
+    pub(crate) fn take_posted(&self) -> VecDeque<Control> {
         std::mem::take(&mut lock(&self.outbox))
     }
 
     /// The circuit breaker of reads from it.
-    pub fn breaker(&self) -> MutexGuard<'_, Breaker> {
+    pub(crate) fn breaker(&self) -> MutexGuard<'_, Breaker> {
         lock(&self.breaker)
     }
 
     /// Permanently ends the control connection to the peer.
-    pub fn finish(&self) {
+    pub(crate) fn finish(&self) {
         self.is_finished.store(true, Ordering::Release);
         self.finished.notify_one();
     }
 
-    pub fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.is_finished.load(Ordering::Acquire)
     }
 
     /// Completes after [`Peer::finish`], for one waiter.
-    pub async fn finished(&self) {
+    pub(crate) async fn finished(&self) {
         self.finished.notified().await;
     }
 }
 
 impl Entry {
     /// The weight with which it takes part in placement.
-    pub fn weight(&self) -> u64 {
+    pub(crate) fn weight(&self) -> u64 {
         if self.member.state == MemberState::Active { self.member.weight } else { 0 }
     }
 }
 
 impl View {
-    pub fn new(mut entries: Vec<Entry>) -> View {
+    pub(crate) fn new(mut entries: Vec<Entry>) -> View {
         entries.sort_unstable_by(|one, other| one.member.name.cmp(&other.member.name));
         let mut placement = Xxh3::new();
         for entry in entries.iter().filter(|entry| entry.weight() > 0) {
@@ -136,36 +136,36 @@ impl View {
         View { entries, placement: placement.digest(), zone }
     }
 
-    pub fn own(&self) -> &Entry {
+    pub(crate) fn own(&self) -> &Entry {
         self.entries.iter().find(|entry| entry.peer.is_none()).expect("a node is its own member")
     }
 
-    pub fn peers(&self) -> impl Iterator<Item = &Arc<Peer>> {
+    pub(crate) fn peers(&self) -> impl Iterator<Item = &Arc<Peer>> {
         self.entries.iter().filter_map(|entry| entry.peer.as_ref())
     }
 
-    pub fn named(&self, name: &str) -> Option<&Entry> {
+    pub(crate) fn named(&self, name: &str) -> Option<&Entry> {
         let found = self.entries.binary_search_by(|entry| entry.member.name.as_str().cmp(name));
         found.ok().map(|index| &self.entries[index])
     }
 
-    pub fn has_incarnation(&self, incarnation: u64) -> bool {
+    pub(crate) fn has_incarnation(&self, incarnation: u64) -> bool {
         self.entries.iter().any(|entry| entry.member.incarnation == incarnation)
     }
 
     /// The members among which a node in `zone` places keys.
-    pub fn serving(&self, zone: Option<&str>) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn serving(&self, zone: Option<&str>) -> impl Iterator<Item = &Entry> {
         self.entries.iter().filter(move |entry| zone.is_none() || entry.zone.as_deref() == zone)
     }
 
     /// The owner for this node's reads. `None` while no member in its zone has a weight: the origin costs less than
     /// another zone.
-    pub fn owner(&self, key: KeyHash) -> Option<&Entry> {
+    pub(crate) fn owner(&self, key: KeyHash) -> Option<&Entry> {
         self.owner_in(self.zone.as_deref(), key)
     }
 
     /// The owners of a key for all members' reads, by name.
-    pub fn all_owners(&self, key: KeyHash) -> Vec<&Entry> {
+    pub(crate) fn all_owners(&self, key: KeyHash) -> Vec<&Entry> {
         let zones: BTreeSet<_> = self.entries.iter().map(|entry| entry.zone.as_deref()).collect();
         let mut owners: Vec<_> =
             zones.into_iter().filter_map(|it| self.owner_in(it, key)).collect();
@@ -181,7 +181,7 @@ impl View {
 
     /// The members that may have cached a key which this node owns now: those that outrank it and are draining, and
     /// those that owned the key before a member joined within `warm_window`.
-    pub fn donors(&self, key: KeyHash, now: UnixMillis, warm_window: Duration) -> Donors {
+    pub(crate) fn donors(&self, key: KeyHash, now: UnixMillis, warm_window: Duration) -> Donors {
         let is_recent =
             |since_ms: u64| u128::from(now.0.saturating_sub(since_ms)) < warm_window.as_millis();
         let own = &self.own().member;

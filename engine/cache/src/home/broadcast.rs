@@ -21,7 +21,7 @@ const PURGE_TIME_MIN: Duration = Duration::from_secs(5);
 const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Announces a write, and waits until the members hold its keys or have missed the peer timeout.
-pub async fn begin(shard: &Shard, write: &Write<'_>) {
+pub(crate) async fn begin(shard: &Shard, write: &Write<'_>) {
     let Some(local) = shard.cluster.as_deref() else { return };
     let cluster = &local.shared;
     let announce = |scope: Scope| (publish(cluster, Event::BeginWrite(scope.clone())), scope);
@@ -39,7 +39,7 @@ pub async fn begin(shard: &Shard, write: &Write<'_>) {
 }
 
 /// Announces the end of a write, if `stage` is one. The members hold its keys until they hear of it.
-pub fn end(shard: &Shard, write: WriteId, stage: Stage) {
+pub(crate) fn end(shard: &Shard, write: WriteId, stage: Stage) {
     let (Some(local), Stage::Settled | Stage::Unknown) = (shard.cluster.as_deref(), stage) else {
         return;
     };
@@ -55,7 +55,7 @@ pub fn end(shard: &Shard, write: WriteId, stage: Stage) {
 }
 
 /// Sends a purge to all members. Returns the names of those that did not confirm it.
-pub async fn purge(shard: &Shard, what: &Purge) -> Vec<String> {
+pub(crate) async fn purge(shard: &Shard, what: &Purge) -> Vec<String> {
     let (cluster, clock) = (&shard.member().shared, shard.reactor.clock());
     let key_bytes = match &what.scope {
         PurgeScope::Key(text) | PurgeScope::Prefix(text) => text.len(),

@@ -120,7 +120,7 @@ async fn notify(
 }
 
 /// Reports to the home shard that the origin has denied an identity access to an object.
-pub async fn refuse(shard: &Rc<Shard>, name: NameRef<'_>, identity: IdentityId) {
+pub(crate) async fn refuse(shard: &Rc<Shard>, name: NameRef<'_>, identity: IdentityId) {
     let home = shard.geometry.home(shard.geometry.home_hash(name));
     let name = NameCall { bucket: name.bucket.to_owned(), key: name.key.to_owned() };
     shard.call(home, Box::new(Call::Refuse(name, identity))).await;
@@ -150,7 +150,7 @@ async fn notify_homes(
 }
 
 /// Handles [`Call::InvalidateKeys`]. Replies once any required journal entries are durable.
-pub fn serve_keys(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
+pub(crate) fn serve_keys(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::InvalidateKeys(keys, stage) = &mut *delivered else { return };
     let (stage, write) = (*stage, keys.write);
     keys_here(shard, keys, stage);
@@ -174,7 +174,7 @@ pub fn serve_keys(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
 }
 
 /// Handles [`Call::InvalidateBucket`]. Replies once any required journal entries are durable.
-pub fn serve_bucket(shard: &Rc<Shard>, delivered: Delivered<Call>) {
+pub(crate) fn serve_bucket(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::InvalidateBucket(call, stage) = &*delivered else { return };
     let (stage, write) = (*stage, call.write);
     bucket_here(shard, &call.bucket, stage);
@@ -234,7 +234,7 @@ fn keys_here(shard: &Shard, keys: &mut KeysCall, stage: Stage) {
 }
 
 /// Invalidates a key on its home shard.
-pub fn key_here(shard: &Shard, bucket: &str, key: &str) {
+pub(crate) fn key_here(shard: &Shard, bucket: &str, key: &str) {
     let name = NameRef { bucket, key };
     shard.home.epochs.borrow_mut_for_dropped_key().bump_key(shard.geometry.home_hash(name));
     forget(shard, name);
@@ -272,7 +272,7 @@ pub(super) fn all_of_bucket_here(shard: &Shard, bucket: &str) {
 }
 
 /// Handles [`Call::Forget`]: drops the mapping of a version that is gone, unless another version has replaced it.
-pub fn serve_forget(shard: &Rc<Shard>, delivered: Delivered<Call>) {
+pub(crate) fn serve_forget(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Forget(gone) = &*delivered else { return };
     let name = gone.name.as_ref().as_ref();
     let current = shard.home.mappings.borrow_mut().get(name).map(|entry| entry.mapping.version);
@@ -285,7 +285,7 @@ pub fn serve_forget(shard: &Rc<Shard>, delivered: Delivered<Call>) {
 }
 
 /// Handles [`Call::Refuse`]. Other identities may stay authorised.
-pub fn serve_refuse(shard: &Rc<Shard>, delivered: Delivered<Call>) {
+pub(crate) fn serve_refuse(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Refuse(name, identity) = &*delivered else { return };
     let name = NameRef { bucket: &name.bucket, key: &name.key };
     by_table::refuse(shard, name, *identity);
@@ -310,7 +310,7 @@ fn reply_when_gone(shard: &Rc<Shard>, gone: Option<HomeHash>, delivered: Deliver
 }
 
 /// Journals that a mapping was dropped, so that a restart does not restore it.
-pub async fn gone_here(shard: &Shard, hash: HomeHash) {
+pub(crate) async fn gone_here(shard: &Shard, hash: HomeHash) {
     if let Some(persist) = shard.home.persist.as_ref().filter(|it| it.must_know_gone(&[hash])) {
         persist.gone(&[hash]).await;
     }
@@ -318,7 +318,7 @@ pub async fn gone_here(shard: &Shard, hash: HomeHash) {
 
 /// Withdraws the authorisation of an identity that the origin has denied. Drops the mapping and returns true if no
 /// other identity may still be authorised.
-pub fn refuse_here(shard: &Shard, name: NameRef<'_>, identity: IdentityId) -> bool {
+pub(crate) fn refuse_here(shard: &Shard, name: NameRef<'_>, identity: IdentityId) -> bool {
     let is_unshared =
         || shard.home.mappings.borrow_mut().peek(name).is_some_and(|it| it.is_vended_only);
     let has_others = !shard.access.has_one_identity() || identity.is_isolated() || is_unshared();
@@ -330,7 +330,7 @@ pub fn refuse_here(shard: &Shard, name: NameRef<'_>, identity: IdentityId) -> bo
 }
 
 /// Drops an object's mapping, for example because the origin has denied access or no longer has the object.
-pub fn forget(shard: &Shard, name: NameRef<'_>) {
+pub(crate) fn forget(shard: &Shard, name: NameRef<'_>) {
     if shard.home.mappings.borrow_mut().forget(name) {
         shard.counters.mappings_invalidated(1);
     }

@@ -14,7 +14,7 @@ mod plan;
 pub(crate) mod refresh;
 mod request;
 mod spread;
-pub mod table;
+pub(crate) mod table;
 mod tail;
 mod torn;
 mod untagged;
@@ -22,9 +22,10 @@ pub(crate) mod uploaded;
 
 pub use ahead::{Arrival, SequentialReads};
 pub use install::install;
-pub use lookup::is_void;
+pub(crate) use lookup::is_void;
 pub(crate) use lookup::permit;
-pub use plan::{FIRST_BODY_BYTES_MAX, class_of, first_question};
+pub use plan::first_question;
+pub(crate) use plan::{FIRST_BODY_BYTES_MAX, class_of};
 pub use refresh::REFRESHES_MAX;
 pub(crate) use request::open;
 
@@ -101,7 +102,7 @@ impl Flight {
 }
 
 /// Handles [`Call::Open`].
-pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
+pub(crate) fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Open(call) = &mut *delivered else { return };
     let name = NameRef { bucket: &call.name.bucket, key: &call.name.key };
     match find(shard, name, &call.want, &call.signer) {
@@ -197,7 +198,7 @@ fn join_flight(shard: &Rc<Shard>, delivered: Delivered<Call>) -> Option<Rc<Fligh
 
 /// Prepares a HEAD for an object that was just written, before any reader waits for it. Readers that arrive before the
 /// response join the flight. The caller must run the returned future.
-pub fn ask_beforehand(
+pub(crate) fn ask_beforehand(
     shard: &Rc<Shard>,
     name: &Arc<ObjectName>,
     signer: Signer,
@@ -212,10 +213,10 @@ pub fn ask_beforehand(
 }
 
 /// A flight that [`ask_beforehand`] started.
-pub struct Beforehand(Rc<Flight>);
+pub(crate) struct Beforehand(Rc<Flight>);
 
 /// Releases a flight's waiters. Each starts its own request, or joins that of a later write.
-pub fn let_go(shard: &Rc<Shard>, name: &ObjectName, asked: &Beforehand) {
+pub(crate) fn let_go(shard: &Rc<Shard>, name: &ObjectName, asked: &Beforehand) {
     let Beforehand(flight) = asked;
     unlist(shard, name, flight);
     flight.waiters.take().into_iter().for_each(|waiter| join_or_start(shard, waiter));

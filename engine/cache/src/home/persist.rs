@@ -28,12 +28,13 @@ mod term;
 mod writes;
 
 use crate::call::WriteId;
-pub use entry::End;
+pub(crate) use entry::End;
 pub use mirror::Mirror;
-pub use recover::{Recovered, recover};
-pub use report::report;
+pub use recover::Recovered;
+pub(crate) use recover::recover;
+pub(crate) use report::report;
 pub use reshard::reshard;
-pub use writes::Written;
+pub(crate) use writes::Written;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
@@ -110,7 +111,7 @@ pub struct Persist {
 }
 
 /// A digest of the origin, the shard count and the entry format. A journal with another owner is discarded.
-pub fn owner(geometry: &Geometry) -> Digest16 {
+pub(crate) fn owner(geometry: &Geometry) -> Digest16 {
     let mut hash = Sha256::new();
     hash.update(geometry.origin_id);
     hash.update(geometry.shards.to_le_bytes());
@@ -121,21 +122,21 @@ pub fn owner(geometry: &Geometry) -> Digest16 {
 }
 
 /// The part of the mapping budget that remains after the Bloom filter's share.
-pub fn mapping_bytes(persist: Option<&Persist>, budget_bytes: u64) -> u64 {
+pub(crate) fn mapping_bytes(persist: Option<&Persist>, budget_bytes: u64) -> u64 {
     let kept_bytes = persist.map_or(0, |_| KeptKeys::bytes_max(budget_bytes));
     budget_bytes.saturating_sub(kept_bytes)
 }
 
 /// A shard's initial purge log. Until the journal has been read, the shard uses an era that no other run has used, so
 /// that it finds no blocks that may have been purged.
-pub fn purges(persist: Option<&Persist>) -> PurgeLog {
+pub(crate) fn purges(persist: Option<&Persist>) -> PurgeLog {
     let Some(persist) = persist else { return PurgeLog::default() };
     let wall_ms = persist.reactor.clock().wall().0;
     PurgeLog::beginning_at(Era(wall_ms.saturating_mul(PURGES_PER_MILLISECOND).max(1)))
 }
 
 /// Journals the mapping of an immutable object, unless it is journaled already. Defers it if the queue is full.
-pub fn keep(shard: &Shard, known: &mut Known) {
+pub(crate) fn keep(shard: &Shard, known: &mut Known) {
     if let Some(persist) = &shard.home.persist
         && !persist.keep(shard, known)
         && !persist.journal().has_failed()
@@ -204,7 +205,7 @@ impl Persist {
     }
 
     /// Waits until [`Persist::is_taken_back`].
-    pub async fn taken_back(&self) {
+    pub(crate) async fn taken_back(&self) {
         self.known().await;
         while !self.is_taken_back() {
             self.reactor.sleep(RECOVERY_POLL_INTERVAL).await;
@@ -272,7 +273,7 @@ impl Persist {
     ///
     /// # Errors
     /// If it cannot be made durable. The write must not be relayed.
-    pub async fn have_begun(&self, write: WriteId) -> Result<(), NotDurable> {
+    pub(crate) async fn have_begun(&self, write: WriteId) -> Result<(), NotDurable> {
         let durable = async {
             self.known().await;
             self.overtake_all(write);
@@ -294,14 +295,14 @@ impl Persist {
     }
 
     /// Whether any of these keys may have a journaled mapping, and so needs [`Persist::gone`].
-    pub fn must_know_gone(&self, hashes: &[HomeHash]) -> bool {
+    pub(crate) fn must_know_gone(&self, hashes: &[HomeHash]) -> bool {
         let kept = self.kept.borrow();
         self.journal.get().is_none() || hashes.iter().any(|hash| kept.may_have(*hash))
     }
 
     /// Journals that objects are missing or denied, so that a restart does not restore their mappings. Waits for the
     /// entries to be durable, but ignores a failure.
-    pub async fn gone(&self, hashes: &[HomeHash]) {
+    pub(crate) async fn gone(&self, hashes: &[HomeHash]) {
         hashes.iter().for_each(|hash| self.overtake(*hash));
         if self.journal.get().is_some() {
             let entries: Vec<_> =
@@ -327,14 +328,14 @@ impl Persist {
     }
 
     /// Appends the record of a reserved era without waiting. Recovery either appends or discards earlier ones.
-    pub fn reserve_era(&self, era: Era, record: Purged<'_>) {
+    pub(crate) fn reserve_era(&self, era: Era, record: Purged<'_>) {
         if let Some(journal) = self.journal.get() {
             recover::append(self, journal, &Entry::Purged(era, record));
         }
     }
 
     /// The number of waits for the journal that timed out.
-    pub fn timeouts(&self) -> u64 {
+    pub(crate) fn timeouts(&self) -> u64 {
         self.timeouts.get()
     }
 

@@ -55,7 +55,7 @@ pub(crate) async fn lift_fence(shard: &Shard, what: &Purge) {
 }
 
 /// Handles [`Call::Purge`]. With a journal, replies once the purge is durable.
-pub fn serve_here(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
+pub(crate) fn serve_here(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Purge(call) = &*delivered else { return };
     if shard.home.persist.is_none() {
         purge_here(shard, &call.what);

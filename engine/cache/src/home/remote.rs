@@ -14,7 +14,7 @@ use crate::object::identity::NameRef;
 use crate::shard::Shard;
 
 /// Invalidates a scope at its home shards, and holds it for `hold` if that is given.
-pub async fn invalidate(
+pub(crate) async fn invalidate(
     shard: &Shard,
     scope: Arc<Scope>,
     change: WriteChange,
@@ -40,7 +40,7 @@ pub async fn invalidate(
 }
 
 /// Handles [`Call::Cluster`].
-pub fn serve(shard: &Shard, call: &ClusterCall) {
+pub(crate) fn serve(shard: &Shard, call: &ClusterCall) {
     match call {
         ClusterCall::Invalidate { scope, change, hold } => {
             invalidate_here(shard, scope, *change, *hold);

@@ -32,7 +32,7 @@ pub const HOT_READS_MIN: u32 = 8;
 
 /// One shard's replicas, and its means to revoke those of its own mappings.
 #[derive(Debug)]
-pub struct Replicas {
+pub(crate) struct Replicas {
     hot_reads_min: u32,
     counts: RefCell<RequestCounts>,
     /// By the hash of the name.
@@ -56,7 +56,7 @@ struct Replica {
 
 impl Replicas {
     /// A request is replicated after `hot_reads_min` reads within a second.
-    pub fn new(hot_reads_min: u32) -> Replicas {
+    pub(crate) fn new(hot_reads_min: u32) -> Replicas {
         Replicas {
             hot_reads_min,
             counts: RefCell::default(),
@@ -69,7 +69,7 @@ impl Replicas {
     }
 
     /// Wraps state that decides whether this shard's mappings may be served.
-    pub fn watch<T>(&self, value: T) -> Watched<T> {
+    pub(crate) fn watch<T>(&self, value: T) -> Watched<T> {
         Watched::new(value, &self.rules)
     }
 }

@@ -15,7 +15,11 @@ use crate::owner::{copy, disk, fill};
 use crate::shard::Shard;
 
 /// The parts of a range of an object that are in memory or on the device: disjoint, in no order.
-pub async fn resident(shard: &Shard, name: Arc<ObjectName>, range: ByteRange) -> Vec<ByteRange> {
+pub(crate) async fn resident(
+    shard: &Shard,
+    name: Arc<ObjectName>,
+    range: ByteRange,
+) -> Vec<ByteRange> {
     let Some(mapping) = peek(shard, name).await else { return Vec::new() };
     ask_owners(shard, &mapping, range, ResidentScope::BothTiers).await
 }
@@ -86,14 +90,14 @@ async fn ask_owners(
 }
 
 /// Makes an object's blocks the first to be evicted from memory, unless they are read again.
-pub async fn demote(shard: &Shard, name: Arc<ObjectName>) {
+pub(crate) async fn demote(shard: &Shard, name: Arc<ObjectName>) {
     if let Some(mapping) = peek(shard, name).await {
         demote_version(shard, &mapping).await;
     }
 }
 
 /// As [`demote`], for a known version.
-pub async fn demote_version(shard: &Shard, mapping: &Arc<Mapping>) {
+pub(crate) async fn demote_version(shard: &Shard, mapping: &Arc<Mapping>) {
     call_owners(shard, mapping, whole(mapping), Call::Demote(Arc::clone(mapping))).await;
 }
 
@@ -125,14 +129,14 @@ async fn call_owners(shard: &Shard, mapping: &Mapping, range: ByteRange, call: C
 }
 
 /// Handles [`Call::Peek`].
-pub fn peek_here(shard: &Shard, name: NameRef<'_>) -> Option<Arc<Mapping>> {
+pub(crate) fn peek_here(shard: &Shard, name: NameRef<'_>) -> Option<Arc<Mapping>> {
     let mappings = shard.home.mappings.borrow();
     let entry = mappings.entry(name)?;
     (!open::is_void(shard, &entry)).then(|| Arc::clone(&entry.mapping))
 }
 
 /// Handles [`Call::Resident`].
-pub fn resident_here(shard: &Shard, call: &mut ResidentCall) {
+pub(crate) fn resident_here(shard: &Shard, call: &mut ResidentCall) {
     for mut want in owned(shard, &call.mapping, call.range) {
         let block = shard.geometry.block_range(want.index, call.mapping.length);
         while !want.range.is_empty() {
@@ -174,7 +178,7 @@ fn gap_end(shard: &Shard, want: &BlockWant, scope: ResidentScope) -> u64 {
 }
 
 /// Handles [`Call::Demote`].
-pub fn demote_here(shard: &Shard, mapping: &Arc<Mapping>) {
+pub(crate) fn demote_here(shard: &Shard, mapping: &Arc<Mapping>) {
     for want in owned(shard, mapping, whole(mapping)) {
         shard.owner.stores.borrow_mut().of(want.class).demote(want.id());
         if let Some(disk) = &shard.owner.disk {

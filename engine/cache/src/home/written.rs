@@ -50,7 +50,7 @@ pub struct Written {
 
 /// The bodies of recent writes to the keys of one home shard.
 #[derive(Default)]
-pub struct WrittenTable {
+pub(crate) struct WrittenTable {
     by_name: HashMap<Arc<ObjectName>, Rc<Written>>,
     /// Origin requests in flight, including those for writes that have been superseded.
     asking: usize,
@@ -81,7 +81,7 @@ pub async fn settle(
 }
 
 /// Handles [`Call::Written`].
-pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
+pub(crate) fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Written(call) = &mut *delivered else { return };
     let name = NameRef { bucket: &call.name.bucket, key: &call.name.key };
     let hash = shard.geometry.home_hash(name);
@@ -162,7 +162,7 @@ fn forget(shard: &Shard, name: &ObjectName, written: &Rc<Written>) {
 }
 
 /// The body of the last write to a key, if the key's moment is still `moment`.
-pub fn find(shard: &Shard, name: &ObjectName, moment: Moment) -> Option<Rc<Written>> {
+pub(crate) fn find(shard: &Shard, name: &ObjectName, moment: Moment) -> Option<Rc<Written>> {
     let table = shard.home.written.borrow();
     table.by_name.get(&name.as_ref()).filter(|written| written.moment == moment).map(Rc::clone)
 }

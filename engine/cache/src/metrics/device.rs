@@ -65,12 +65,12 @@ pub struct DeviceCells {
 }
 
 impl DeviceCells {
-    pub fn set_failing(&self, is_failing: bool) {
+    pub(crate) fn set_failing(&self, is_failing: bool) {
         self.failing.set(u64::from(is_failing));
     }
 
     /// Records that the device's file was removed or truncated.
-    pub fn note_file_lost(&self) {
+    pub(crate) fn note_file_lost(&self) {
         self.files_lost.add(1);
     }
 

@@ -183,7 +183,7 @@ impl ShardCounters {
     }
 
     #[inline]
-    pub fn write_allocation(&self, how: WriteAllocation) {
+    pub(crate) fn write_allocation(&self, how: WriteAllocation) {
         self.cells.write_allocations[how.index()].add(1);
     }
 
@@ -229,23 +229,23 @@ impl ShardCounters {
 
     /// Sets the last `errno` of a cache device, or zero.
     #[inline]
-    pub fn disk_error(&self, number: u64) {
+    pub(crate) fn disk_error(&self, number: u64) {
         self.cells.disk_error.set(number);
     }
 
     /// Sets a cumulative count for one device.
-    pub fn device_so_far(&self, device: usize, what: DiskCount, count: u64) {
+    pub(crate) fn device_so_far(&self, device: usize, what: DiskCount, count: u64) {
         self.cells.devices[device].counts[what.index()].set(count);
     }
 
     /// Sets the bytes in use on one device, and its last `errno` or zero.
-    pub fn device_state(&self, device: usize, used_bytes: u64, error: u64) {
+    pub(crate) fn device_state(&self, device: usize, used_bytes: u64, error: u64) {
         self.cells.devices[device].used_bytes.set(used_bytes);
         self.cells.devices[device].error.set(error);
     }
 
     /// Whether [`ShardCounters::disk_is_recovered`] has been called.
-    pub fn is_disk_recovered(&self) -> bool {
+    pub(crate) fn is_disk_recovered(&self) -> bool {
         self.cells.disk_recovered.get() > 0
     }
 

@@ -18,7 +18,7 @@ const BUCKETS_MAX: usize = 4096;
 
 /// The epochs of one home shard.
 #[derive(Debug)]
-pub struct WriteEpochs {
+pub(crate) struct WriteEpochs {
     keys: Box<[u64]>,
     buckets: HashMap<Box<str>, u64>,
     other_buckets: u64,
@@ -54,32 +54,32 @@ impl Moment {
 }
 
 impl WriteEpochs {
-    pub fn moment(&self, hash: HomeHash, bucket: &str, era: Era, is_held: bool) -> Moment {
+    pub(crate) fn moment(&self, hash: HomeHash, bucket: &str, era: Era, is_held: bool) -> Moment {
         let (key, bucket) = (self.keys[slot(hash)], self.bucket_generation(bucket));
         Moment { key, bucket, era, is_held, confirmation: self.confirmation }
     }
 
     /// A mapping is confirmed only if it was learnt since this number last changed.
-    pub fn confirmation(&self) -> u32 {
+    pub(crate) fn confirmation(&self) -> u32 {
         self.confirmation
     }
 
     /// Marks all mappings as unconfirmed, because this node may have missed writes through other nodes.
-    pub fn unconfirm_all(&mut self) {
+    pub(crate) fn unconfirm_all(&mut self) {
         self.confirmation += 1;
     }
 
-    pub fn bucket_generation(&self, bucket: &str) -> u64 {
+    pub(crate) fn bucket_generation(&self, bucket: &str) -> u64 {
         self.buckets.get(bucket).copied().unwrap_or(0) + self.other_buckets
     }
 
     /// Called when a write to a key begins or ends.
-    pub fn bump_key(&mut self, hash: HomeHash) {
+    pub(crate) fn bump_key(&mut self, hash: HomeHash) {
         self.keys[slot(hash)] += 1;
     }
 
     /// Called when a request that may affect every key of a bucket begins or ends.
-    pub fn bump_bucket(&mut self, bucket: &str) {
+    pub(crate) fn bump_bucket(&mut self, bucket: &str) {
         if self.buckets.len() >= BUCKETS_MAX && !self.buckets.contains_key(bucket) {
             self.other_buckets += 1;
         } else {

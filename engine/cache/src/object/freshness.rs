@@ -128,12 +128,12 @@ impl FreshnessJudge {
     }
 
     /// Replaces the catalogs' file lists.
-    pub fn take_vouchers(&mut self, vouchers: Vouchers) {
+    pub(crate) fn take_vouchers(&mut self, vouchers: Vouchers) {
         self.vouchers = vouchers;
     }
 
     /// Whether a watched table lists the object.
-    pub fn is_vouched(&self, name: NameRef<'_>) -> bool {
+    pub(crate) fn is_vouched(&self, name: NameRef<'_>) -> bool {
         let files = self.vouchers.files.as_ref();
         files.is_some_and(|it| it.file(name.bucket.as_bytes(), name.key.as_bytes()).is_some())
     }
@@ -145,7 +145,7 @@ impl FreshnessJudge {
     }
 
     /// Whether an object can have this length, given the size that a watched table states for it.
-    pub fn agrees_on_length(&self, name: NameRef<'_>, length: u64) -> bool {
+    pub(crate) fn agrees_on_length(&self, name: NameRef<'_>, length: u64) -> bool {
         let files = self.vouchers.files.as_ref();
         let fact = files.and_then(|it| it.file(name.bucket.as_bytes(), name.key.as_bytes()));
         fact.is_none_or(|fact| [0, length].contains(&fact.file.bytes))
@@ -209,7 +209,7 @@ impl FreshnessJudge {
     }
 
     /// Whether the object is immutable by a glob, its name or its root, and no watched table lists it.
-    pub fn is_immutable_by_rule(&self, name: NameRef<'_>) -> bool {
+    pub(crate) fn is_immutable_by_rule(&self, name: NameRef<'_>) -> bool {
         self.mutability(name) == Mutability::Immutable && !self.is_vouched(name)
     }
 
@@ -243,7 +243,7 @@ impl FreshnessJudge {
 
     /// Whether an object that was journaled as immutable still counts as such after a restart. A table root need not be
     /// recognised again. A catalog's listing stays valid while catalogs are watched and have not been read completely.
-    pub fn still_believes(&self, name: NameRef<'_>, voucher: Voucher) -> bool {
+    pub(crate) fn still_believes(&self, name: NameRef<'_>, voucher: Voucher) -> bool {
         let may_vouch = self.rules.watches_catalogs && !self.vouchers.is_whole;
         match (self.mutability(name), voucher) {
             (Mutability::Immutable, _) | (Mutability::Undecided, Voucher::Table) => true,
@@ -270,7 +270,7 @@ impl FreshnessJudge {
     }
 
     /// The roots above a key that have not been checked yet, the innermost first.
-    pub fn undecided_roots(&self, name: NameRef<'_>) -> Vec<String> {
+    pub(crate) fn undecided_roots(&self, name: NameRef<'_>) -> Vec<String> {
         let known = self.roots.get(name.bucket);
         table_roots(name.key)
             .filter(|root| known.is_none_or(|roots| !roots.contains_key(*root)))
@@ -279,7 +279,7 @@ impl FreshnessJudge {
     }
 
     /// Whether a root is known to be a table's.
-    pub fn knows_table(&self, bucket: &str, root: &str) -> bool {
+    pub(crate) fn knows_table(&self, bucket: &str, root: &str) -> bool {
         self.roots.get(bucket).and_then(|roots| roots.get(root)) == Some(&true)
     }
 
@@ -297,7 +297,7 @@ impl FreshnessJudge {
     }
 
     /// Whether a root has been checked, with either result.
-    pub fn knows_root(&self, bucket: &str, root: &str) -> bool {
+    pub(crate) fn knows_root(&self, bucket: &str, root: &str) -> bool {
         self.roots.get(bucket).is_some_and(|roots| roots.contains_key(root))
     }
 
@@ -325,7 +325,7 @@ impl FreshnessJudge {
     }
 
     /// Forgets the roots that a purge affects.
-    pub fn forget_roots(&mut self, bucket: &str, purged: &PurgeScope) {
+    pub(crate) fn forget_roots(&mut self, bucket: &str, purged: &PurgeScope) {
         let Some(roots) = self.roots.get_mut(bucket) else { return };
         for (root, is_table) in roots.extract_if(|root, _| concerns_root(purged, root)) {
             self.root_bytes[usize::from(is_table)] -= root_bytes(&root);
@@ -337,13 +337,13 @@ impl FreshnessJudge {
 
     /// Whether concurrent readers may share one origin response. If a mutable object is revalidated for every read,
     /// each reader needs a request that was sent after its own arrived.
-    pub fn may_share(&self, name: NameRef<'_>) -> bool {
+    pub(crate) fn may_share(&self, name: NameRef<'_>) -> bool {
         (!self.rules.mutable_ttl.is_zero() && !self.is_strict(name))
             || self.mutability(name) == Mutability::Immutable
     }
 
     /// Whether the object is revalidated for every read unless it is immutable.
-    pub fn is_strict(&self, name: NameRef<'_>) -> bool {
+    pub(crate) fn is_strict(&self, name: NameRef<'_>) -> bool {
         let mut prefixes = self.strict_prefixes.iter();
         prefixes.any(|(bucket, prefix)| {
             (bucket == name.bucket || bucket.is_empty()) && name.key.starts_with(prefix)

@@ -12,6 +12,6 @@ const REGENERATED: [&str; 7] = [
 ];
 
 /// Whether the node must not forward a header of an origin response. `name` is in lower case.
-pub fn is_told_anew(name: &str) -> bool {
+pub(crate) fn is_told_anew(name: &str) -> bool {
     REGENERATED.contains(&name) || nilas_net::hop::is_hop_by_hop(name)
 }

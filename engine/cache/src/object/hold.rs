@@ -17,7 +17,7 @@ const BUCKETS_HELD_MAX: usize = 256;
 
 /// The holds of one home shard.
 #[derive(Debug, Default)]
-pub struct WriteHolds {
+pub(crate) struct WriteHolds {
     /// By hash. A collision only costs origin requests.
     keys: HashMap<u64, Monotonic>,
     buckets: HashMap<Box<str>, Monotonic>,
@@ -30,7 +30,7 @@ pub struct WriteHolds {
 
 /// What is held after a write of unknown outcome to one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Held {
+pub(crate) enum Held {
     /// The key alone.
     Key,
     /// The whole bucket or everything, because the key limit was reached.
@@ -39,11 +39,11 @@ pub enum Held {
 
 impl WriteHolds {
     /// Whether nothing has ever been held. This is the usual case, and lets callers avoid reading the clock.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         !self.has_been_used
     }
 
-    pub fn is_held(&self, hash: HomeHash, bucket: &str, now: Monotonic) -> bool {
+    pub(crate) fn is_held(&self, hash: HomeHash, bucket: &str, now: Monotonic) -> bool {
         let holds = |until: &Monotonic| now < *until;
         self.keys.get(&hash.0).is_some_and(holds)
             || self.buckets.get(bucket).is_some_and(holds)
@@ -53,29 +53,29 @@ impl WriteHolds {
     }
 
     /// Holds a key until [`WriteHolds::close_key`].
-    pub fn open_key(&mut self, hash: HomeHash) {
+    pub(crate) fn open_key(&mut self, hash: HomeHash) {
         self.has_been_used = true;
         *self.open_keys.entry(hash.0).or_default() += 1;
     }
 
     /// Undoes one [`WriteHolds::open_key`].
-    pub fn close_key(&mut self, hash: HomeHash) {
+    pub(crate) fn close_key(&mut self, hash: HomeHash) {
         self.open_keys.entry(hash.0).and_replace_entry_with(one_less);
     }
 
     /// Holds a bucket until [`WriteHolds::close_bucket`].
-    pub fn open_bucket(&mut self, bucket: &str) {
+    pub(crate) fn open_bucket(&mut self, bucket: &str) {
         self.has_been_used = true;
         *self.open_buckets.entry_ref(bucket).or_default() += 1;
     }
 
     /// Undoes one [`WriteHolds::open_bucket`].
-    pub fn close_bucket(&mut self, bucket: &str) {
+    pub(crate) fn close_bucket(&mut self, bucket: &str) {
         self.open_buckets.entry(bucket.into()).and_replace_entry_with(one_less);
     }
 
     /// Holds a key from `now` until `until`.
-    pub fn hold_key(
+    pub(crate) fn hold_key(
         &mut self,
         hash: HomeHash,
         bucket: &str,
@@ -95,7 +95,7 @@ impl WriteHolds {
     }
 
     /// Holds every key of a bucket from `now` until `until`.
-    pub fn hold_bucket(&mut self, bucket: &str, now: Monotonic, until: Monotonic) {
+    pub(crate) fn hold_bucket(&mut self, bucket: &str, now: Monotonic, until: Monotonic) {
         self.has_been_used = true;
         if !self.buckets.contains_key(bucket) && self.buckets.len() >= BUCKETS_HELD_MAX {
             self.buckets.retain(|_, until| now < *until);
@@ -108,7 +108,7 @@ impl WriteHolds {
     }
 
     /// Holds a key whose bucket is unknown. Holds everything if the key limit is reached.
-    pub fn hold_hash(&mut self, hash: HomeHash, until: Monotonic) {
+    pub(crate) fn hold_hash(&mut self, hash: HomeHash, until: Monotonic) {
         self.has_been_used = true;
         if !self.keys.contains_key(&hash.0) && self.keys.len() >= KEYS_HELD_MAX {
             return self.hold_all(until);
@@ -116,25 +116,25 @@ impl WriteHolds {
         extend(self.keys.entry(hash.0).or_insert(until), until);
     }
 
-    pub fn hold_all(&mut self, until: Monotonic) {
+    pub(crate) fn hold_all(&mut self, until: Monotonic) {
         self.has_been_used = true;
         extend(self.all.get_or_insert(until), until);
     }
 
     /// The keys that are held at `now`, by hash.
-    pub fn keys_at(&self, now: Monotonic) -> Vec<HomeHash> {
+    pub(crate) fn keys_at(&self, now: Monotonic) -> Vec<HomeHash> {
         let held = self.keys.iter().filter(|(_, until)| now < **until);
         held.map(|(hash, _)| HomeHash(*hash)).collect()
     }
 
     /// The buckets that are held at `now`.
-    pub fn buckets_at(&self, now: Monotonic) -> Vec<Box<str>> {
+    pub(crate) fn buckets_at(&self, now: Monotonic) -> Vec<Box<str>> {
         let held = self.buckets.iter().filter(|(_, until)| now < **until);
         held.map(|(bucket, _)| bucket.clone()).collect()
     }
 
     /// Whether everything is held at `now`.
-    pub fn holds_all_at(&self, now: Monotonic) -> bool {
+    pub(crate) fn holds_all_at(&self, now: Monotonic) -> bool {
         self.all.is_some_and(|until| now < until)
     }
 }

@@ -100,7 +100,7 @@ impl Geometry {
     }
 
     /// The input of the version digest. It is stored with the bytes where comparing digests is not enough.
-    pub fn full_identity(
+    pub(crate) fn full_identity(
         &self,
         name: NameRef<'_>,
         etag: &str,

@@ -15,11 +15,12 @@ mod table;
 mod transition;
 
 pub(crate) use activity::Activity;
-pub use entry::{Basis, CheckpointNumber, Entry, Freshness};
-pub use learned::{Asked, Learned, OBJECT_BYTES_MAX, Subject, content_range, learn, strong_etag};
-pub use part::{Part, PartAsked, PartTable};
-pub use readers::Readers;
-pub use table::{MappingTable, Walk};
+pub(crate) use entry::{Basis, CheckpointNumber, Entry, Freshness};
+pub use learned::content_range;
+pub(crate) use learned::{Asked, Learned, OBJECT_BYTES_MAX, Subject, learn, strong_etag};
+pub(crate) use part::{Part, PartAsked, PartTable};
+pub(crate) use readers::Readers;
+pub(crate) use table::{MappingTable, Walk};
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -35,10 +36,10 @@ use crate::object::purge_log::Era;
 const CHARGED_LINE: &[u8] = b"x-amz-request-charged: requester\r\n";
 
 /// The ETag that SeaweedFS gives every metadata document that its catalog writes. It matches all versions of an object.
-pub const EMPTY_ETAG: &str = "\"\"";
+pub(crate) const EMPTY_ETAG: &str = "\"\"";
 
 /// The text that tells the versions of an object apart: its ETag, or its modification time if that is empty.
-pub fn version_tag<'a>(etag: &'a str, last_modified: Option<&str>) -> Cow<'a, str> {
+pub(crate) fn version_tag<'a>(etag: &'a str, last_modified: Option<&str>) -> Cow<'a, str> {
     match last_modified {
         Some(time) if etag == EMPTY_ETAG => format!("{etag}{time}").into(),
         _ => etag.into(),
@@ -88,7 +89,7 @@ impl Mapping {
     }
 
     /// The header lines for a client. The requester-pays line is omitted unless the client offered to pay.
-    pub fn headers_for(&self, signer: &Signer) -> &[u8] {
+    pub(crate) fn headers_for(&self, signer: &Signer) -> &[u8] {
         match self.headers.strip_suffix(CHARGED_LINE) {
             Some(others) if !signer.pays() => others,
             _ => &self.headers,
@@ -96,7 +97,7 @@ impl Mapping {
     }
 
     /// The store of a slice's first byte, and the leading part of the slice that is in that store.
-    pub fn first_of_a_class(&self, slice: ByteRange) -> (StoreClass, ByteRange) {
+    pub(crate) fn first_of_a_class(&self, slice: ByteRange) -> (StoreClass, ByteRange) {
         if slice.start >= self.tail_start {
             (StoreClass::Metadata, slice)
         } else {
@@ -105,7 +106,7 @@ impl Mapping {
     }
 
     /// A copy whose tail in the metadata store extends back to at least `tail_start`.
-    pub fn with_tail(&self, tail_start: u64) -> Mapping {
+    pub(crate) fn with_tail(&self, tail_start: u64) -> Mapping {
         Mapping {
             name: Arc::clone(&self.name),
             home_hash: self.home_hash,
@@ -122,14 +123,14 @@ impl Mapping {
     }
 
     /// A copy in another era, and therefore with another version.
-    pub fn in_era(&self, geometry: &Geometry, era: Era) -> Mapping {
+    pub(crate) fn in_era(&self, geometry: &Geometry, era: Era) -> Mapping {
         let tag = version_tag(&self.etag, self.last_modified.as_deref());
         let version = geometry.version(self.name.as_ref().as_ref(), &tag, self.length, era);
         Mapping { version, era, ..self.with_tail(self.tail_start) }
     }
 
     /// The input of the version digest.
-    pub fn full_identity(&self, geometry: &Geometry) -> Vec<u8> {
+    pub(crate) fn full_identity(&self, geometry: &Geometry) -> Vec<u8> {
         let tag = version_tag(&self.etag, self.last_modified.as_deref());
         geometry.full_identity(self.name.as_ref().as_ref(), &tag, self.length, self.era)
     }
@@ -140,7 +141,7 @@ impl Mapping {
     }
 
     /// A mapping's memory, excluding variable-length fields such as its name and headers.
-    pub const FIXED_BYTES: usize =
+    pub(crate) const FIXED_BYTES: usize =
         size_of::<Mapping>() + size_of::<ObjectName>() + MAPPING_OVERHEAD_BYTES;
 
     /// The mapping's memory, including allocator overhead.

@@ -3,7 +3,7 @@
 
 /// What a key's name shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NameClass {
+pub(crate) enum NameClass {
     /// Iceberg metadata: kept in the metadata store, and never rewritten unless it is a `vN.metadata.json`.
     Metadata,
     /// Under a `data/` folder: never rewritten if its sibling `metadata/` shows it to be a table's.
@@ -12,7 +12,7 @@ pub enum NameClass {
     Plain,
 }
 
-pub fn name_class(key: &str) -> NameClass {
+pub(crate) fn name_class(key: &str) -> NameClass {
     let Some((folder, file)) = key.rsplit_once('/') else {
         return NameClass::Plain;
     };
@@ -42,7 +42,7 @@ pub fn is_table_metadata(file: &str) -> bool {
 }
 
 /// The table's root, with its slash, if the key is that of a `*.metadata.json` in its `metadata/`.
-pub fn table_root_of_metadata(key: &str) -> Option<&str> {
+pub(crate) fn table_root_of_metadata(key: &str) -> Option<&str> {
     if !is_table_metadata(key) {
         return None;
     }
@@ -53,7 +53,7 @@ pub fn table_root_of_metadata(key: &str) -> Option<&str> {
 
 /// The roots, with their slashes, of the tables that a key could be a data file of: one for each
 /// folder named `data` above it, the innermost first.
-pub fn table_roots(key: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn table_roots(key: &str) -> impl Iterator<Item = &str> {
     key.rmatch_indices("data/")
         .map(|(at, _)| &key[..at])
         .filter(|root| root.is_empty() || root.ends_with('/'))
@@ -86,7 +86,7 @@ pub(crate) fn table_folder(key: &str) -> Option<(&str, &str)> {
 }
 
 /// The prefix whose listing tells whether `root` is a table's.
-pub fn metadata_prefix(root: &str) -> String {
+pub(crate) fn metadata_prefix(root: &str) -> String {
     format!("{root}metadata/")
 }
 

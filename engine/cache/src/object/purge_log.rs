@@ -12,7 +12,7 @@ use std::ops::Range;
 use nilas_base::HashMap;
 
 use crate::object::identity::{HomeHash, NameRef};
-pub use inherited::Home;
+pub(crate) use inherited::Home;
 use inherited::Inherited;
 
 /// Keys share entries by hash. A key that collides with a purged one loses its blocks when its mapping is next fetched.
@@ -65,7 +65,7 @@ struct BucketPurges {
 impl PurgeLog {
     /// The log of a shard that has not recovered its earlier purges. `era` must be unused, so that mappings fetched in
     /// it find no blocks of earlier runs.
-    pub fn beginning_at(era: Era) -> PurgeLog {
+    pub(crate) fn beginning_at(era: Era) -> PurgeLog {
         PurgeLog { last: era, all: era, ..PurgeLog::default() }
     }
 
@@ -98,7 +98,7 @@ impl PurgeLog {
     /// Whether a mapping from the era `learnt` has since been purged by prefix, by bucket, or because the log
     /// overflowed. A purge of the key alone has already removed its mapping. An era that this log does not know
     /// predates the log, and counts as purged.
-    pub fn is_purged(&self, name: NameRef<'_>, learnt: Era) -> bool {
+    pub(crate) fn is_purged(&self, name: NameRef<'_>, learnt: Era) -> bool {
         learnt > self.last
             || (self.last > learnt
                 && (self.provisional.contains(&learnt) || self.era_of_folder(name) > learnt))
@@ -123,14 +123,14 @@ impl PurgeLog {
 
     /// Returns an era that [`PurgeLog::era`] never gives to a key, and the record that keeps it from being used again
     /// after a restart: a purge of a bucket that cannot exist.
-    pub fn reserve_era(&mut self) -> (Era, Purged<'static>) {
+    pub(crate) fn reserve_era(&mut self) -> (Era, Purged<'static>) {
         let (era, record) = (self.next_era(), Purged::Bucket(""));
         self.keep(era, record);
         (era, record)
     }
 
     /// Purges everything, without counting towards [`PurgeLog::heard`].
-    pub fn begin_anew(&mut self) {
+    pub(crate) fn begin_anew(&mut self) {
         self.last = self.next_era();
         self.all = self.last;
     }
@@ -148,7 +148,7 @@ impl PurgeLog {
     }
 
     /// Visits the records from which [`PurgeLog::keep`] rebuilds this log.
-    pub fn each(&self, mut tell: impl FnMut(Era, Purged<'_>)) {
+    pub(crate) fn each(&self, mut tell: impl FnMut(Era, Purged<'_>)) {
         if self.all > Era::default() {
             tell(self.all, Purged::All);
         }

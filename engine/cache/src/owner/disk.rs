@@ -30,7 +30,7 @@ pub use budget::{DiskBudget, StoreBudget};
 pub use place::DeviceAreas;
 pub use watch::{DevicePlace, watch};
 
-pub use crate::call::FillSource;
+pub(crate) use crate::call::FillSource;
 
 use crate::call::{BlockWant, Call};
 use crate::join;
@@ -157,7 +157,7 @@ impl DiskTier {
 }
 
 /// Rebuilds the index from the devices. The shard serves requests meanwhile.
-pub async fn recover(shard: Rc<Shard>) {
+pub(crate) async fn recover(shard: Rc<Shard>) {
     let Some(disk) = &shard.owner.disk else { return };
     let clock = shard.reactor.clock();
     let began = clock.now();
@@ -190,7 +190,7 @@ pub async fn recover(shard: Rc<Shard>) {
 }
 
 /// Handles [`Call::Recovered`].
-pub fn serve_recovered(shard: &Rc<Shard>, delivered: Delivered<Call>) {
+pub(crate) fn serve_recovered(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Recovered(class) = *delivered else { return };
     let waiting = Rc::clone(shard);
     shard.spawn(async move {
@@ -259,13 +259,17 @@ fn is_in_memory(shard: &Shard, class: StoreClass, run: &UnwrittenRun) -> bool {
 }
 
 /// The length of the prefix of the wanted bytes that one record on the device holds.
-pub fn held_bytes(shard: &Shard, want: &BlockWant) -> u64 {
+pub(crate) fn held_bytes(shard: &Shard, want: &BlockWant) -> u64 {
     let Some(disk) = &shard.owner.disk else { return 0 };
     disk.of(want.class).find(want.id(), want.range).map_or(0, |(_, held)| held.len())
 }
 
 /// Returns the first sectors of a missing run that come from a single source, and that source.
-pub fn first_part(shard: &Shard, want: &BlockWant, run: ByteRange) -> (ByteRange, FillSource) {
+pub(crate) fn first_part(
+    shard: &Shard,
+    want: &BlockWant,
+    run: ByteRange,
+) -> (ByteRange, FillSource) {
     let Some(disk) = &shard.owner.disk else { return (run, FillSource::Origin) };
     let area = disk.of(want.class);
     let sector_bytes = shard.settings.sector_bytes(want.class);
@@ -281,7 +285,11 @@ pub fn first_part(shard: &Shard, want: &BlockWant, run: ByteRange) -> (ByteRange
 
 /// Reads a prefix of a fill's run from the device into the store's memory. Returns `Origin` if a record belongs to
 /// another object: a new fill would find the same record, so the origin must supply the rest.
-pub async fn read_into(shard: &Rc<Shard>, want: &BlockWant, permit: &mut FillPermit) -> FillSource {
+pub(crate) async fn read_into(
+    shard: &Rc<Shard>,
+    want: &BlockWant,
+    permit: &mut FillPermit,
+) -> FillSource {
     let Some(disk) = &shard.owner.disk else { return FillSource::Disk };
     // An object without a mapping in the journal has no share after a restart.
     disk.of(want.class).set_share(want.id(), share_of(shard, &want.mapping));
@@ -323,7 +331,7 @@ fn next_read(shard: &Shard, want: &BlockWant, permit: &FillPermit) -> ByteRange 
 }
 
 /// Writes a fetched run to the device if admission accepts it. If the device is busy, the run joins the backlog.
-pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
+pub(crate) fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
     let Some(disk) = &shard.owner.disk else { return };
     if run.is_empty() {
         return;

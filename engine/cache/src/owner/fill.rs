@@ -24,7 +24,7 @@ mod fetch;
 mod pump;
 pub(crate) mod schedule;
 pub(crate) mod span;
-pub mod wait_queue;
+pub(crate) mod wait_queue;
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -37,7 +37,7 @@ use nilas_shards::store::{
 };
 use nilas_shards::{Buffer, Delivered};
 
-pub use adopt::serve_adopt;
+pub(crate) use adopt::serve_adopt;
 
 use nilas_origin::{Class, OriginError, Signer, Ticket};
 
@@ -60,7 +60,7 @@ const AHEAD_DIVISOR: u64 = 4;
 
 /// Why a fill stopped early.
 #[derive(Debug)]
-pub enum FillError {
+pub(crate) enum FillError {
     /// The origin has another version now, or none.
     VersionGone,
     /// The origin did not respond.
@@ -90,7 +90,7 @@ impl BlockWant {
 }
 
 /// The first part of `slice` that lies within one block and one store; `None` if the slice is empty.
-pub fn block_want(
+pub(crate) fn block_want(
     shard: &Shard,
     mapping: &Arc<Mapping>,
     signer: &Signer,
@@ -117,7 +117,7 @@ pub fn read_kind(answer: ByteRange) -> ReadKind {
 }
 
 /// Leases the first wanted bytes if they are cached and no read is queued for leases.
-pub fn read_now(shard: &Shard, want: &BlockWant, kind: ReadKind) -> Option<Leases> {
+pub(crate) fn read_now(shard: &Shard, want: &BlockWant, kind: ReadKind) -> Option<Leases> {
     let class = want.class;
     if shard.owner.lines.borrow().has(class, Lack::Leases(kind)) {
         return None;
@@ -132,7 +132,7 @@ pub fn read_now(shard: &Shard, want: &BlockWant, kind: ReadKind) -> Option<Lease
 }
 
 /// Handles [`Call::Read`]. The read queues if it finds no memory, or if earlier reads are queued for leases.
-pub fn serve_read(shard: &Rc<Shard>, delivered: Delivered<Call>) {
+pub(crate) fn serve_read(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Read(call) = &*delivered else { return };
     let (class, lack) = (call.want.class, Lack::Leases(call.kind));
     if shard.owner.lines.borrow().has(class, lack) {
@@ -338,7 +338,7 @@ pub(crate) fn prepare(shard: &Rc<Shard>, want: BlockWant) {
 
 /// Handles [`Call::Prepare`]. Starts no fill if memory is short, or if the origin is failing or throttles heavily. An
 /// empty range withdraws an earlier call.
-pub fn begin_ahead(shard: &Rc<Shard>, want: &BlockWant) {
+pub(crate) fn begin_ahead(shard: &Rc<Shard>, want: &BlockWant) {
     if want.range.is_empty() {
         return shard.sources.fills.remove_reader(want);
     }
@@ -404,7 +404,7 @@ fn end_disk_fill(shard: &Rc<Shard>, want: &BlockWant, permit: FillPermit) {
 }
 
 /// Publishes bytes that the device has read into a fill's memory, and wakes the block's readers.
-pub fn accept(
+pub(crate) fn accept(
     shard: &Rc<Shard>,
     want: &BlockWant,
     permit: &mut FillPermit,
@@ -415,7 +415,7 @@ pub fn accept(
 }
 
 /// Copies bytes into a fill, and wakes the block's readers.
-pub fn append(
+pub(crate) fn append(
     shard: &Rc<Shard>,
     want: &BlockWant,
     permit: &mut FillPermit,

@@ -25,7 +25,7 @@ const CHECKS_PER_STALL: u32 = 4;
 pub const MEMORY_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Starts the task that closes stalled sends, unless it is running.
-pub fn begin(shard: &Rc<Shard>) {
+pub(crate) fn begin(shard: &Rc<Shard>) {
     if !shard.owner.seeks_relief.replace(true) {
         shard.spawn(seek(Rc::clone(shard)));
     }
@@ -91,7 +91,7 @@ async fn ask(
 }
 
 /// Handles [`Call::Relieve`].
-pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
+pub(crate) fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Relieve(call) = &mut *delivered else { return };
     let now = shard.reactor.clock().now();
     let links = shard.s3.links.borrow();

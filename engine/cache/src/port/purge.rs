@@ -9,7 +9,7 @@ use crate::object::purge_log::Purge;
 use crate::shard::Shard;
 
 /// The capacity of the queue. Further purges are rejected.
-pub const PURGES_WAITING_MAX: usize = 64;
+pub(crate) const PURGES_WAITING_MAX: usize = 64;
 
 /// A purge, and the channel for its outcome.
 pub type Order = (Purge, oneshot::Sender<PurgeOutcome>);

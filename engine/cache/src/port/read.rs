@@ -27,7 +27,7 @@ use crate::shares::regroup;
 pub use serve::serve;
 
 /// The capacity of one shard's queue. Further reads are rejected.
-pub const INNER_READS_WAITING_MAX: usize = 256;
+pub(crate) const INNER_READS_WAITING_MAX: usize = 256;
 /// The maximum number of bytes that one read returns.
 pub const INNER_READ_BYTES_MAX: u64 = 64 << 20;
 /// The attempts of a read whose version keeps disappearing from the origin.

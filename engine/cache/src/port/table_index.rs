@@ -152,7 +152,7 @@ async fn retire(shard: &Rc<Shard>, mut retired: Retired, even_listed: bool) {
 }
 
 /// Handles [`Call::Retire`] at the home shard.
-pub fn serve_retire(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
+pub(crate) fn serve_retire(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Retire(call) = &mut *delivered else { return };
     let (bucket, keys) = (std::mem::take(&mut call.bucket), std::mem::take(&mut call.keys));
     let even_listed = call.even_listed;
@@ -222,7 +222,7 @@ async fn forget<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
 
 /// Handles [`Call::Unlisted`] without waiting for the device, which may hang. Mappings that have not been recovered
 /// from it yet get a second sweep.
-pub fn serve_unlisted(shard: &Rc<Shard>, delivered: Delivered<Call>) {
+pub(crate) fn serve_unlisted(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Unlisted(roots) = &*delivered else { return };
     let (sweeping, roots) = (Rc::clone(shard), Arc::clone(roots));
     shard.spawn(async move {

@@ -39,7 +39,7 @@ pub struct Sender {
 
 impl Sender {
     /// Whether the sender is anonymous, and reads a public bucket under the node's own signature.
-    pub fn is_public(&self) -> bool {
+    pub(crate) fn is_public(&self) -> bool {
         self.grant.signer == Signer::Node && self.grant.access_key.is_empty()
     }
 }
@@ -48,18 +48,6 @@ pub(crate) struct Admitted<'a> {
     pub(crate) sender: Sender,
     /// For a URL with Signature Version 2: the head that replaces the client's.
     pub(crate) translated: Option<Box<RequestHead<'a>>>,
-}
-
-/// Authenticates a request and checks its bucket. Rejects presigned URLs with Signature Version 2.
-pub fn admit(
-    shard: &Shard,
-    head: &RequestHead<'_>,
-    target: &Target<'_>,
-) -> Result<Sender, S3Error> {
-    let sender = authenticate(shard, &shard.access.current(), (head, target))?;
-    let sender = sender.ok_or_else(|| S3Error::because(Code::InvalidRequest, SIGV2_REFUSED))?;
-    check_bucket(shard, head, target)?;
-    Ok(sender)
 }
 
 /// Like [`admit`], but also accepts presigned URLs with Signature Version 2. `memory` holds the translated head.

@@ -24,13 +24,13 @@ thread_local! {
 }
 
 /// A response head in pooled memory; one that is too large for it continues on the heap.
-pub struct HeadSink {
+pub(crate) struct HeadSink {
     buffer: HeadBuffer,
     overflow: Vec<u8>,
 }
 
 impl HeadSink {
-    pub fn new(shard: &Shard) -> HeadSink {
+    pub(crate) fn new(shard: &Shard) -> HeadSink {
         HeadSink { buffer: shard.reactor.head_buffer(), overflow: Vec::new() }
     }
 
@@ -40,7 +40,7 @@ impl HeadSink {
     }
 
     /// Appends the head to a send.
-    pub fn push_to(self, parts: &mut Parts) {
+    pub(crate) fn push_to(self, parts: &mut Parts) {
         parts.push_head(self.buffer);
         if !self.overflow.is_empty() {
             parts.push_bytes(Bytes::from(self.overflow));
@@ -58,7 +58,7 @@ impl Sink for HeadSink {
 }
 
 /// Starts a response head with the headers that every response has.
-pub fn begin<'s>(
+pub(crate) fn begin<'s>(
     sink: &'s mut HeadSink,
     shard: &Shard,
     id: RequestId,
@@ -71,7 +71,7 @@ pub fn begin<'s>(
 }
 
 /// Like [`begin`], for a response that carries the origin's request ID.
-pub fn begin_relayed<'s>(
+pub(crate) fn begin_relayed<'s>(
     sink: &'s mut HeadSink,
     shard: &Shard,
     status: u16,
@@ -102,13 +102,13 @@ fn begun<'s>(
 }
 
 /// Sends an error for a request whose head was not parsed.
-pub async fn refuse_unread(shard: &Shard, client: &Client, error: &S3Error) -> Next {
+pub(crate) async fn refuse_unread(shard: &Shard, client: &Client, error: &S3Error) -> Next {
     let id = RequestId(shard.next_request_id());
     refuse(shard, client, error, ("/", false, id), shard.reactor.clock().now()).await
 }
 
 /// Sends an error for a request that was not admitted.
-pub async fn refuse(
+pub(crate) async fn refuse(
     shard: &Shard,
     client: &Client,
     error: &S3Error,
@@ -121,7 +121,7 @@ pub async fn refuse(
 }
 
 /// Sends an error for an admitted request. `next` says what happens to the connection afterwards.
-pub async fn fail(
+pub(crate) async fn fail(
     shard: &Shard,
     client: &Client,
     request: &Request<'_>,
@@ -169,7 +169,7 @@ async fn send_error(
 const RETRY_AFTER_SECONDS: u64 = 1;
 
 /// Maps a failed origin request to the client's error and the failure metric.
-pub fn origin_failure(error: &OriginError) -> (S3Error, metrics::Failure) {
+pub(crate) fn origin_failure(error: &OriginError) -> (S3Error, metrics::Failure) {
     let because =
         |code, message: String| S3Error::because(code, Cow::<'static, str>::Owned(message));
     match error {

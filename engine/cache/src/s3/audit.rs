@@ -57,7 +57,7 @@ impl Notes {
     }
 
     /// The response's latency; zero until it is known.
-    pub fn latency_ns(&self) -> u64 {
+    pub(crate) fn latency_ns(&self) -> u64 {
         self.latency_ns.get()
     }
 
@@ -77,7 +77,7 @@ impl Notes {
     }
 
     /// Records the request ID of a relayed response, and whether the origin rejected the session token.
-    pub fn origin_answer(&self, answer: &OriginAnswer) {
+    pub(crate) fn origin_answer(&self, answer: &OriginAnswer) {
         self.is_token_rejected.set(answer.error_code().is_some_and(is_token_error));
         if let Some(id) = answer.headers.get("x-amz-request-id") {
             self.origin_id.replace(Some(id.clone()));
@@ -86,7 +86,7 @@ impl Notes {
 }
 
 /// Records a request that was refused on its head alone.
-pub fn note_refused(
+pub(crate) fn note_refused(
     shard: &Shard,
     client: &Client,
     (head, target): (&RequestHead<'_>, Option<&Target<'_>>),
@@ -107,7 +107,7 @@ pub fn note_refused(
 }
 
 /// Records an admitted request that has ended, if it was refused or is administrative.
-pub fn note_answered(shard: &Shard, client: &Client, request: &Request<'_>) {
+pub(crate) fn note_answered(shard: &Shard, client: &Client, request: &Request<'_>) {
     if !shard.s3.audit.is_on() {
         return;
     }

@@ -19,7 +19,7 @@ use crate::shard::Shard;
 /// The most memory that one body in transit holds. For an upload: the piece being received, one held back, those queued
 /// for the origin's connection, and that connection's unsent bytes. For a response: the pieces queued for the client,
 /// the one being sent and the one being received.
-pub const BODY_WINDOW_BYTES: u64 = 1536 << 10;
+pub(crate) const BODY_WINDOW_BYTES: u64 = 1536 << 10;
 
 /// The unit in which memory is counted.
 const UNIT_BYTES: u64 = 1 << 10;
@@ -62,16 +62,18 @@ pub struct Buffers {
 
 /// Memory that is reserved until this is dropped, on whichever shard.
 #[derive(Debug)]
-pub struct Reserved(#[expect(dead_code, reason = "held until it is dropped")] OwnedSemaphorePermit);
+pub(crate) struct Reserved(
+    #[expect(dead_code, reason = "held until it is dropped")] OwnedSemaphorePermit,
+);
 
 /// A reservation that counts against both a share and the whole budget, until it is dropped.
 #[derive(Debug)]
 #[expect(dead_code, reason = "held until it is dropped")]
-pub struct OfShare(Reserved, Reserved);
+pub(crate) struct OfShare(Reserved, Reserved);
 
 /// The wait for memory timed out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NoBuffers;
+pub(crate) struct NoBuffers;
 
 impl NodeBuffers {
     /// Creates a budget of `bytes_max` for all shards together.
@@ -122,7 +124,7 @@ impl Buffers {
     }
 
     /// Reserves memory without waiting. The caller's result must not depend on getting it.
-    pub fn try_reserve(&self, bytes: u64) -> Option<Reserved> {
+    pub(crate) fn try_reserve(&self, bytes: u64) -> Option<Reserved> {
         let spare_units = self.floor.available_permits().saturating_sub(KEPT_UNITS as usize);
         if bytes <= spare_units as u64 * UNIT_BYTES
             && let Some(reserved) = try_take(&self.floor, bytes)
@@ -154,7 +156,7 @@ impl Buffers {
     }
 
     /// Reserves memory for a write-allocate buffer, unless a body is waiting or their share is used up.
-    pub fn try_set_aside(&self, bytes: u64) -> Option<OfShare> {
+    pub(crate) fn try_set_aside(&self, bytes: u64) -> Option<OfShare> {
         if self.is_waited_for() {
             return None;
         }
@@ -163,12 +165,12 @@ impl Buffers {
 
     /// Reserves memory for an unauthenticated body. Its share is limited, so that authenticated requests keep most of
     /// the memory under any load.
-    pub fn try_reserve_unproved(&self, bytes: u64) -> Option<OfShare> {
+    pub(crate) fn try_reserve_unproved(&self, bytes: u64) -> Option<OfShare> {
         Some(OfShare(try_take(&self.node.unproved_units, bytes)?, self.try_reserve(bytes)?))
     }
 
     /// Whether a body on this shard waits for its memory.
-    pub fn is_waited_for(&self) -> bool {
+    pub(crate) fn is_waited_for(&self) -> bool {
         self.waiting.get() > 0
     }
 }
@@ -184,7 +186,7 @@ async fn take(units: &Arc<Semaphore>, bytes: u64) -> Reserved {
 }
 
 /// Reserves memory for a body, waiting in arrival order. The caller must hold no other [`Reserved`].
-pub async fn reserve(shard: &Rc<Shard>, bytes: u64) -> Result<Reserved, NoBuffers> {
+pub(crate) async fn reserve(shard: &Rc<Shard>, bytes: u64) -> Result<Reserved, NoBuffers> {
     if let Some(reserved) = shard.buffers.try_admit(bytes) {
         return Ok(reserved);
     }

@@ -1,7 +1,7 @@
 //! The I/O of one client connection: receives request heads, which may be pipelined, and sends responses. `body` reads
 //! request bodies. Every wait for the client has a named timeout.
 
-pub mod body;
+pub(crate) mod body;
 mod link;
 mod proxy;
 mod tls;
@@ -23,9 +23,9 @@ use crate::s3::sampler::ResponseMeter;
 use crate::shard::Shard;
 
 use crate::call::Scarce;
-pub use link::{Link, Links, SendError};
-pub use proxy::is_trusted;
-pub use tls::HandshakeError;
+pub(crate) use link::{Link, Links, SendError};
+pub(crate) use proxy::is_trusted;
+pub(crate) use tls::HandshakeError;
 
 /// Memory for heads that a connection keeps from one request to the next.
 const HEAD_BYTES_KEPT_MAX: usize = 8 << 10;
@@ -60,7 +60,7 @@ pub struct Client {
 
 /// Why no request head was received.
 #[derive(Debug, PartialEq, Eq)]
-pub enum NoHead {
+pub(crate) enum NoHead {
     /// The client closed the connection, or it broke, between two requests.
     Gone,
     /// The client was silent for too long between two requests.
@@ -105,7 +105,7 @@ impl Client {
     }
 
     /// Sets the account that is charged for the current request's bytes.
-    pub fn set_account(&mut self, account: Option<Account>) {
+    pub(crate) fn set_account(&mut self, account: Option<Account>) {
         self.account = account;
     }
 
@@ -121,26 +121,26 @@ impl Client {
     }
 
     /// Takes what has been received and not consumed: the beginning of the next head.
-    pub fn take_ahead(&mut self) -> Vec<u8> {
+    pub(crate) fn take_ahead(&mut self) -> Vec<u8> {
         self.head_deadline = None;
         std::mem::replace(&mut self.ahead, std::mem::take(&mut self.spare))
     }
 
     /// Returns the bytes that follow a head of `consumed` bytes to the receive buffer.
-    pub fn put_back(&mut self, bytes: &[u8], consumed: usize) {
+    pub(crate) fn put_back(&mut self, bytes: &[u8], consumed: usize) {
         debug_assert!(self.ahead.is_empty(), "nothing is received while a head is parsed");
         self.ahead.extend_from_slice(&bytes[consumed..]);
     }
 
     /// Keeps a head's memory for the next one.
-    pub fn recycle(&mut self, mut bytes: Vec<u8>) {
+    pub(crate) fn recycle(&mut self, mut bytes: Vec<u8>) {
         bytes.clear();
         bytes.shrink_to(HEAD_BYTES_KEPT_MAX);
         self.spare = bytes;
     }
 
     /// Receives more bytes of an incomplete head.
-    pub async fn receive_more(&mut self, bytes: &mut Vec<u8>) -> Result<(), NoHead> {
+    pub(crate) async fn receive_more(&mut self, bytes: &mut Vec<u8>) -> Result<(), NoHead> {
         debug_assert!(bytes.len() <= HEAD_BYTES_MAX, "the parser refuses longer heads");
         let (limit, expired) = match bytes.is_empty() {
             true => (self.limits().keep_alive_idle, NoHead::Idle),
@@ -237,7 +237,7 @@ impl Client {
     }
 
     /// Records which scarce memory the next send will hold.
-    pub fn keep_ahead(&self, scarce: Scarce) {
+    pub(crate) fn keep_ahead(&self, scarce: Scarce) {
         self.link.keep_ahead(scarce);
     }
 

@@ -26,7 +26,7 @@ const ACCEPT_RETRY: std::time::Duration = std::time::Duration::from_millis(10);
 pub const TURNED_AWAY_MAX: usize = 256;
 
 /// Accepts connections until the node drains, and serves each in a task of its own.
-pub async fn accept(shard: Rc<Shard>, listener: Listener) {
+pub(crate) async fn accept(shard: Rc<Shard>, listener: Listener) {
     shard.counters.ceiling(Resource::Connections, shard.s3.limits.get().connections_max as u64);
     let turned_away = Rc::new(());
     let mut listener = DrainingListener::new(&shard, listener);

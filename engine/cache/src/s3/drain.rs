@@ -34,7 +34,7 @@ pub enum Stage {
 
 /// One shard's state.
 #[derive(Default)]
-pub struct Drain {
+pub(crate) struct Drain {
     closes_from: Cell<Option<u64>>,
     /// Each open listener holds a receiver.
     is_closing: watch::Sender<bool>,
@@ -43,7 +43,7 @@ pub struct Drain {
 impl Drain {
     /// Whether a request is its connection's last. The result never changes during a request, so a response that
     /// promised keep-alive is not followed by a close.
-    pub fn closes_after(&self, request: RequestId) -> bool {
+    pub(crate) fn closes_after(&self, request: RequestId) -> bool {
         self.closes_from.get().is_some_and(|first| request.0 >= first)
     }
 }
@@ -71,7 +71,7 @@ pub async fn follow(shard: Rc<Shard>, mut stages: watch::Receiver<Stage>) {
 }
 
 /// A listener that ends without resetting the connections in its backlog.
-pub struct DrainingListener {
+pub(crate) struct DrainingListener {
     listener: Listener,
     is_closing: watch::Receiver<bool>,
     deadline: Option<Monotonic>,
@@ -79,7 +79,7 @@ pub struct DrainingListener {
 
 impl DrainingListener {
     /// Registers a listener with its shard.
-    pub fn new(shard: &Shard, listener: Listener) -> DrainingListener {
+    pub(crate) fn new(shard: &Shard, listener: Listener) -> DrainingListener {
         DrainingListener {
             listener,
             is_closing: shard.s3.drain.is_closing.subscribe(),
@@ -88,7 +88,7 @@ impl DrainingListener {
     }
 
     /// The next connection; `None` after the last.
-    pub async fn accept(&mut self, shard: &Shard) -> Option<io::Result<Socket>> {
+    pub(crate) async fn accept(&mut self, shard: &Shard) -> Option<io::Result<Socket>> {
         if self.deadline.is_none() {
             tokio::select! {
                 biased;

@@ -63,7 +63,7 @@ enum Served {
 }
 
 /// Serves a GetObject or HeadObject request.
-pub async fn serve(
+pub(crate) async fn serve(
     shard: &Rc<Shard>,
     client: &mut Client,
     request: &Request<'_>,

@@ -10,7 +10,7 @@ mod write_allocate;
 pub(crate) use capture::{Capture, NewObject};
 use std::collections::VecDeque;
 use std::rc::Rc;
-pub use write_allocate::WriteAllocateBuffer;
+pub(crate) use write_allocate::WriteAllocateBuffer;
 pub(crate) use write_allocate::allocate_completed;
 
 use bytes::Bytes;
@@ -29,13 +29,13 @@ use crate::shard::Shard;
 use check::Check;
 
 /// The body of the origin request, and the upload that feeds it unless it is empty.
-pub type Prepared = (RequestBody, Option<Upload>);
+pub(crate) type Prepared = (RequestBody, Option<Upload>);
 
 /// `peek` examines its buffer again once that has grown by its length divided by this.
 const RECHECK_DIVISOR: usize = 8;
 
 /// A request body that is relayed to the origin.
-pub struct Upload {
+pub(crate) struct Upload {
     body: Body,
     check: Check,
     origin: BodySender,
@@ -47,7 +47,7 @@ pub struct Upload {
 
 /// Why a body was not sent completely.
 #[derive(Debug)]
-pub enum UploadError {
+pub(crate) enum UploadError {
     /// The origin stopped accepting the body; its response says why.
     OriginStopped,
     /// The client's body did not arrive.
@@ -74,7 +74,7 @@ impl From<NotDurable> for UploadError {
 
 impl UploadError {
     /// The failure metric for this error.
-    pub fn failure(&self) -> Failure {
+    pub(crate) fn failure(&self) -> Failure {
         match self {
             UploadError::OriginStopped => Failure::OriginBroken,
             UploadError::Body(BodyError::Gone | BodyError::Ended) => Failure::ClientGone,
@@ -87,7 +87,7 @@ impl UploadError {
     }
 
     /// The error to send to the client; `None` if the client has disconnected or the origin's response applies.
-    pub fn answer(self) -> Option<S3Error> {
+    pub(crate) fn answer(self) -> Option<S3Error> {
         match self {
             UploadError::OriginStopped | UploadError::Body(BodyError::Gone) => None,
             UploadError::Body(BodyError::Ended) => Some(S3Error::new(Code::IncompleteBody)),
@@ -104,7 +104,7 @@ impl UploadError {
 }
 
 /// Sets up the checks and the channel for a request's body.
-pub fn prepare(request: &Request<'_>) -> Result<Prepared, S3Error> {
+pub(crate) fn prepare(request: &Request<'_>) -> Result<Prepared, S3Error> {
     let head = request.head;
     if matches!(head.body(), BodyLength::None | BodyLength::Bytes(0))
         && !request.sender.payload.is_streaming()
@@ -144,18 +144,18 @@ fn framing(request: &Request<'_>) -> BodyFraming {
 
 impl Upload {
     /// Returns a handle that keeps the origin request from being aborted if the upload is dropped before its end.
-    pub fn keep_open(&self) -> BodySender {
+    pub(crate) fn keep_open(&self) -> BodySender {
         self.origin.clone()
     }
 
     /// The decoded length in bytes, if it is known in advance.
-    pub fn length(&self) -> Option<u64> {
+    pub(crate) fn length(&self) -> Option<u64> {
         self.length
     }
 
     /// Reads and returns the whole body before any of it is sent; `None` if it is longer than `bytes_max`. In both
     /// cases, `send` must still send it and finish the checks.
-    pub async fn read_ahead(
+    pub(crate) async fn read_ahead(
         &mut self,
         shard: &Shard,
         client: &mut Client,
@@ -168,7 +168,7 @@ impl Upload {
     /// Reads until `is_enough` accepts the bytes so far, they exceed `bytes_max`, or the body ends. Returns those
     /// bytes, which stay queued for sending. However small the pieces are, the bytes are stored in one buffer and
     /// examined only a logarithmic number of times.
-    pub async fn peek(
+    pub(crate) async fn peek(
         &mut self,
         shard: &Shard,
         client: &mut Client,
@@ -211,7 +211,7 @@ impl Upload {
     }
 
     /// Sends the whole body, and passes it to `capture`. The last piece is sent only after all checks have passed.
-    pub async fn send(
+    pub(crate) async fn send(
         mut self,
         shard: &Rc<Shard>,
         client: &mut Client,

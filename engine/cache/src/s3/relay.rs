@@ -12,7 +12,7 @@ mod pass;
 mod settle;
 mod touched;
 
-pub use pass::pass_on;
+pub(crate) use pass::pass_on;
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -44,7 +44,7 @@ use crate::source::is_missing;
 use pass::pass_on_then;
 
 /// Forwards a request to the origin, and the response to the client.
-pub async fn relay(shard: &Rc<Shard>, client: &mut Client, request: &Request<'_>) -> Next {
+pub(crate) async fn relay(shard: &Rc<Shard>, client: &mut Client, request: &Request<'_>) -> Next {
     let (body, mut upload) = match put::prepare(request) {
         Ok(prepared) => prepared,
         Err(error) => return answer::fail(shard, client, request, &error, Next::Linger).await,

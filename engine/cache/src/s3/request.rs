@@ -75,7 +75,7 @@ impl<'a> Request<'a> {
     }
 
     /// Whether the response may use chunked transfer encoding.
-    pub fn takes_chunks(&self) -> bool {
+    pub(crate) fn takes_chunks(&self) -> bool {
         self.head.version() == Version::Http11
     }
 
@@ -96,7 +96,7 @@ impl<'a> Request<'a> {
 }
 
 /// The metrics' coarser view of an operation.
-pub fn metrics_operation(operation: S3Operation) -> Operation {
+pub(crate) fn metrics_operation(operation: S3Operation) -> Operation {
     use S3Operation as S3;
     match operation {
         S3::GetObject => Operation::GetObject,

@@ -73,7 +73,7 @@ impl Sampler {
 
     /// Whether the access log or tracing is on.
     #[inline]
-    pub fn is_detailed(&self) -> bool {
+    pub(crate) fn is_detailed(&self) -> bool {
         self.skip_below_ns == 0
     }
 
@@ -85,7 +85,7 @@ impl Sampler {
 
     /// A part of a response is about to be sent.
     #[inline]
-    pub fn sending(&self, meter: &ResponseMeter, bytes: u64) {
+    pub(crate) fn sending(&self, meter: &ResponseMeter, bytes: u64) {
         if self.is_detailed() && meter.bytes.get() == 0 {
             meter.first_byte.set(Some(self.clock.now()));
         }
@@ -111,7 +111,7 @@ impl Sampler {
 
     /// A request was rejected before its sender was known; its connection closes.
     #[cold]
-    pub fn rejected(
+    pub(crate) fn rejected(
         &self,
         client: &Client,
         (head, target): (&RequestHead<'_>, Option<&Target<'_>>),

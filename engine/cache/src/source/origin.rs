@@ -104,7 +104,7 @@ impl OriginSource {
     }
 
     /// Like [`Self::ask`], for a client or for the node itself: see [`super::Question::is_own`].
-    pub async fn ask_for(&self, request: OriginRequest, is_own: bool) -> OriginResult {
+    pub(crate) async fn ask_for(&self, request: OriginRequest, is_own: bool) -> OriginResult {
         match self.overlay.get().and_then(Weak::upgrade) {
             Some(overlay) if overlay.wants(&request) => overlay.ask(request, is_own).await,
             _ => self.ask_directly(request, is_own).await,
@@ -159,7 +159,7 @@ impl OriginSource {
 
     /// Backs off before an interrupted body is resumed, after `tries` attempts without progress. Returns false if no
     /// retry is allowed.
-    pub async fn pause_before_resuming(&self, name: NameRef<'_>, tries: u32) -> bool {
+    pub(crate) async fn pause_before_resuming(&self, name: NameRef<'_>, tries: u32) -> bool {
         if tries == 0 {
             return true;
         }
@@ -337,7 +337,7 @@ fn is_good(answer: &OriginResult) -> bool {
 }
 
 /// Whether a status shows that the origin is failing or throttling.
-pub fn is_failure(status: u16) -> bool {
+pub(crate) fn is_failure(status: u16) -> bool {
     matches!(status, 429 | 500 | 502..=504)
 }
 

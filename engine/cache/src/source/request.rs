@@ -6,7 +6,7 @@ use nilas_origin::{OriginRequest, Signer};
 use crate::object::identity::ObjectName;
 
 /// The header that requests the origin's checksums.
-pub const CHECKSUM_MODE: HeaderName = HeaderName::from_static("x-amz-checksum-mode");
+pub(crate) const CHECKSUM_MODE: HeaderName = HeaderName::from_static("x-amz-checksum-mode");
 
 pub fn object_request(
     method: Method,

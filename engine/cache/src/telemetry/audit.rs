@@ -19,7 +19,7 @@ pub use record::{Outcome, Record};
 use writer::Writer;
 
 /// The capacity of the queue. Further records are dropped.
-pub const RECORDS_WAITING_MAX: usize = 1024;
+pub(crate) const RECORDS_WAITING_MAX: usize = 1024;
 /// How long shutdown waits for queued records to be written.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(2);
 

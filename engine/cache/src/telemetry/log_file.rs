@@ -6,11 +6,11 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// Only its owner may read a new file.
-pub const FILE_MODE: u32 = 0o600;
+pub(crate) const FILE_MODE: u32 = 0o600;
 
 /// The audit log or the access log.
 #[derive(Debug)]
-pub struct LogFile {
+pub(crate) struct LogFile {
     /// The setting and the path, for messages.
     name: String,
     path: PathBuf,
@@ -21,13 +21,13 @@ pub struct LogFile {
 
 impl LogFile {
     /// Opens or creates the file that `setting` names.
-    pub fn open(setting: &str, path: &Path) -> io::Result<LogFile> {
+    pub(crate) fn open(setting: &str, path: &Path) -> io::Result<LogFile> {
         let (name, file) = (format!("{setting} {}", path.display()), open(path)?);
         Ok(LogFile { name, path: path.to_owned(), file, is_failing: false, is_missing: false })
     }
 
     /// Appends whole lines; false if they are lost.
-    pub fn append(&mut self, lines: &[u8]) -> bool {
+    pub(crate) fn append(&mut self, lines: &[u8]) -> bool {
         // A failed write may have left half a line.
         let first: &[u8] = if self.is_failing { b"\n" } else { b"" };
         let written = self.file.write_all(first).and_then(|()| self.file.write_all(lines));
@@ -45,7 +45,7 @@ impl LogFile {
     }
 
     /// Reopens the path if the file was moved or removed.
-    pub fn reopen_if_rotated(&mut self) {
+    pub(crate) fn reopen_if_rotated(&mut self) {
         let identity = |facts: io::Result<Metadata>| facts.map(|it| (it.dev(), it.ino())).ok();
         let opened = identity(self.file.metadata());
         if opened.is_some() && opened == identity(std::fs::metadata(&self.path)) {

@@ -96,7 +96,7 @@ pub struct RequestId(pub u64);
 
 impl RequestId {
     /// The wire format: sixteen hexadecimal digits.
-    pub fn digits(self) -> [u8; 16] {
+    pub(crate) fn digits(self) -> [u8; 16] {
         let mut digits = [0; 16];
         for (place, digit) in digits.iter_mut().rev().enumerate() {
             *digit = b"0123456789ABCDEF"[(self.0 >> (4 * place)) as usize & 15];

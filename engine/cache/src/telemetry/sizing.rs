@@ -121,15 +121,15 @@ impl SizeEstimator {
             let size_bytes = (self.size_bytes as f64 * factor) as u64;
             SizePoint::new(factor, size_bytes, first_bytes + repeated as u64)
         };
-        let mut estimate = SizeEstimate::default();
-        estimate.tier = if self.shape.is_device { "disk" } else { "memory" }.to_owned();
-        estimate.seconds = now.since(start.at).as_secs();
-        estimate.sampled_share = state.simulation.sampled_share();
-        estimate.dropped_samples = end.dropped_accesses - start.dropped_accesses;
-        estimate.served_bytes = end.served_bytes - start.served_bytes;
-        estimate.first_read_bytes = first_bytes;
-        estimate.sizes = SIZE_FACTORS.into_iter().enumerate().map(point).collect();
-        estimate
+        SizeEstimate {
+            tier: if self.shape.is_device { "disk" } else { "memory" }.to_owned(),
+            seconds: now.since(start.at).as_secs(),
+            sampled_share: state.simulation.sampled_share(),
+            dropped_samples: end.dropped_accesses - start.dropped_accesses,
+            served_bytes: end.served_bytes - start.served_bytes,
+            first_read_bytes: first_bytes,
+            sizes: SIZE_FACTORS.into_iter().enumerate().map(point).collect(),
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use crate::object::mapping::Mapping;
 /// The header line of a trace. Each further line is one read.
 pub const COLUMNS: &str = "object,length,start,end";
 /// The capacity of the queue. Further reads are dropped.
-pub const READS_WAITING_MAX: usize = 64 << 10;
+pub(crate) const READS_WAITING_MAX: usize = 64 << 10;
 /// A recording ends when its recorder has not fetched for this long.
 pub const UNFETCHED_TIME_MAX: Duration = Duration::from_secs(10);
 

@@ -8,7 +8,7 @@ use nilas_ec::LogName;
 use nilas_ec::layout::{Layout, Term};
 use nilas_ec::store::batch;
 
-use super::{Log, NotConfirmed};
+use super::Log;
 use crate::{Local, Node, View};
 
 impl Log {
@@ -52,17 +52,6 @@ impl Log {
     /// Whether another record may be appended.
     pub fn has_room(&self) -> bool {
         self.bytes() < self.bytes_max()
-    }
-
-    /// Waits until it may, and fails if the log is closed.
-    pub async fn wait_for_room(&self) -> Result<(), NotConfirmed> {
-        while !self.is_closed() {
-            if self.has_room() {
-                return Ok(());
-            }
-            self.has_changed.notified().await;
-        }
-        Err(NotConfirmed)
     }
 
     /// Waits until this node has stopped being its writer.

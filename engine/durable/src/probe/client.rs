@@ -45,22 +45,22 @@ pub(super) struct Reply {
 
 impl Reply {
     /// The text of an element directly below the root of the body.
-    pub fn field(&self, name: &str) -> Option<String> {
+    pub(crate) fn field(&self, name: &str) -> Option<String> {
         Some(Element::root(&self.body)?.child(name)?.text()?.into_owned())
     }
 
     /// The ETag in the body or the headers, in quotes.
-    pub fn etag(&self) -> Option<String> {
+    pub(crate) fn etag(&self) -> Option<String> {
         let header = || Some(self.headers.get(ETAG)?.to_str().ok()?.to_owned());
         self.field("ETag").or_else(header).map(|etag| quoted(&etag))
     }
 
     /// CompleteMultipartUpload can report an error in the body of a 200 response.
-    pub fn is_success(&self) -> bool {
+    pub(crate) fn is_success(&self) -> bool {
         matches!(self.status, 200..=299) && self.field("Code").is_none()
     }
 
-    pub fn is_refusal(&self) -> bool {
+    pub(crate) fn is_refusal(&self) -> bool {
         matches!(self.status, 409 | 412) || self.has_code(&["PreconditionFailed"])
     }
 
@@ -81,7 +81,7 @@ impl Reply {
     }
 
     /// The summary with the origin's message, which is all that names a missing KMS permission or a retention policy.
-    pub fn explanation(&self) -> String {
+    pub(crate) fn explanation(&self) -> String {
         let Some(message) = self.field("Message") else { return self.summary() };
         let printable = message.trim().trim_end_matches('.').chars().filter(|it| !it.is_control());
         let message: String = printable.take(MESSAGE_CHARACTERS_MAX).collect();
@@ -102,7 +102,12 @@ pub(super) struct Client<'a> {
 }
 
 impl<'a> Client<'a> {
-    pub fn new(local: &'a Local, bucket: &'a str, prefix: &'a str, purpose: Purpose) -> Client<'a> {
+    pub(crate) fn new(
+        local: &'a Local,
+        bucket: &'a str,
+        prefix: &'a str,
+        purpose: Purpose,
+    ) -> Client<'a> {
         Client {
             local,
             bucket,
@@ -114,7 +119,7 @@ impl<'a> Client<'a> {
     }
 
     /// An unused key, which is deleted at the end.
-    pub fn new_key(&self) -> String {
+    pub(crate) fn new_key(&self) -> String {
         let (prefix, random) = (self.prefix, self.local.random());
         let key = if self.uses_table_keys.get() {
             let missing = TABLE_DIRECTORIES.iter().skip(prefix.matches('/').count());
@@ -128,41 +133,46 @@ impl<'a> Client<'a> {
     }
 
     /// The key that is the same in every probe of this node. It is deleted at the end.
-    pub fn fixed_key(&self) -> String {
+    pub(crate) fn fixed_key(&self) -> String {
         let key = super::fixed_key(self.prefix, self.local.node.superblock.store);
         self.delete_later(&key, String::new());
         key
     }
 
     /// Content that no other write has.
-    pub fn new_body(&self) -> String {
+    pub(crate) fn new_body(&self) -> String {
         format!("Nilas write-back probe {:016x}\n", self.local.random())
     }
 
     /// Forgets a key that the origin has refused to create.
-    pub fn forget(&self, key: &str) {
+    pub(crate) fn forget(&self, key: &str) {
         self.created.borrow_mut().retain(|(created, _)| created != key);
     }
 
-    pub fn delete_later(&self, key: &str, query_raw: String) {
+    pub(crate) fn delete_later(&self, key: &str, query_raw: String) {
         self.created.borrow_mut().push((key.to_owned(), query_raw));
     }
 
-    pub fn request(&self, method: Method, key: &str, query_raw: String) -> OriginRequest {
+    pub(crate) fn request(&self, method: Method, key: &str, query_raw: String) -> OriginRequest {
         OriginRequest::for_object(method, self.bucket, key).with_raw_query(query_raw)
     }
 
-    pub fn bucket_request(&self, query_raw: &str) -> OriginRequest {
+    pub(crate) fn bucket_request(&self, query_raw: &str) -> OriginRequest {
         OriginRequest::for_bucket(Method::GET, self.bucket).with_raw_query(query_raw)
     }
 
-    pub async fn put(&self, key: &str, body: &str, when: Condition<'_>) -> Result<Reply, Error> {
+    pub(crate) async fn put(
+        &self,
+        key: &str,
+        body: &str,
+        when: Condition<'_>,
+    ) -> Result<Reply, Error> {
         self.send_paced(|| with_body(self.request(Method::PUT, key, String::new()), body, when))
             .await
     }
 
     /// Sends a request with a body and a condition.
-    pub async fn write(
+    pub(crate) async fn write(
         &self,
         request: OriginRequest,
         body: &str,
@@ -172,7 +182,7 @@ impl<'a> Client<'a> {
     }
 
     /// Fails with [`Error::Unavailable`] if the response says nothing about the origin's abilities.
-    pub async fn send(&self, request: OriginRequest) -> Result<Reply, Error> {
+    pub(crate) async fn send(&self, request: OriginRequest) -> Result<Reply, Error> {
         self.conclusive(self.exchange(request).await?)
     }
 
@@ -205,7 +215,7 @@ impl<'a> Client<'a> {
         Ok(reply)
     }
 
-    pub fn unsuitable(&self, reason: &str) -> Error {
+    pub(crate) fn unsuitable(&self, reason: &str) -> Error {
         let purpose = match self.purpose {
             Purpose::Policy => "write-back",
             Purpose::NamedLog => "WAL streams and block devices",
@@ -221,7 +231,7 @@ impl<'a> Client<'a> {
         ))
     }
 
-    pub fn require_success(&self, reply: &Reply, what: &str) -> Result<(), Error> {
+    pub(crate) fn require_success(&self, reply: &Reply, what: &str) -> Result<(), Error> {
         if reply.is_success() {
             return Ok(());
         }
@@ -236,7 +246,7 @@ impl<'a> Client<'a> {
         Err(self.unsuitable(&format!("{what} failed with {}; {advice}", reply.explanation())))
     }
 
-    pub fn require_refusal(&self, reply: &Reply, what: &str) -> Result<(), Error> {
+    pub(crate) fn require_refusal(&self, reply: &Reply, what: &str) -> Result<(), Error> {
         if reply.is_refusal() {
             return Ok(());
         }
@@ -247,7 +257,7 @@ impl<'a> Client<'a> {
     }
 
     /// Checks that the object has this ETag.
-    pub async fn require_stored(&self, key: &str, etag: &str) -> Result<(), Error> {
+    pub(crate) async fn require_stored(&self, key: &str, etag: &str) -> Result<(), Error> {
         let reply = self.send(self.request(Method::HEAD, key, String::new())).await?;
         self.require_success(&reply, "a HEAD of a new object")?;
         if reply.etag().as_deref() == Some(etag) {
@@ -260,7 +270,7 @@ impl<'a> Client<'a> {
     }
 
     /// The index of the one write that succeeded in a race.
-    pub fn only_winner(&self, replies: &[Reply], what: &str) -> Result<usize, Error> {
+    pub(crate) fn only_winner(&self, replies: &[Reply], what: &str) -> Result<usize, Error> {
         let mut winners = Vec::new();
         for (index, reply) in replies.iter().enumerate().filter(|(_, reply)| !reply.is_refusal()) {
             self.require_success(reply, &format!("one of several concurrent {what}"))?;
@@ -279,7 +289,7 @@ impl<'a> Client<'a> {
     }
 
     /// Aborts the uploads and deletes the objects. What remains is logged.
-    pub async fn clean_up(&self) -> Result<(), Error> {
+    pub(crate) async fn clean_up(&self) -> Result<(), Error> {
         let created = self.created.take();
         let deletes = created.iter().map(|(key, query_raw)| self.delete(key, query_raw));
         join_all(deletes).await.into_iter().collect()

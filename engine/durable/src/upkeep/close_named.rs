@@ -179,9 +179,11 @@ impl Closer {
                     // A claimant may be reading the copies, which the stores now drop.
                     entry.claim = None;
                     entry.accepts_loss = false;
-                    let mut closed = ClosedLog::default();
-                    closed.owner = Some(term.owner.clone());
-                    closed.records = records.iter().map(|record| record.to_vec()).collect();
+                    let closed = ClosedLog {
+                        owner: Some(term.owner.clone()),
+                        records: records.iter().map(|record| record.to_vec()).collect(),
+                        ..ClosedLog::default()
+                    };
                     guards.closed.insert(*stream, closed);
                 }
             }

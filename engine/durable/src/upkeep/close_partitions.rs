@@ -73,8 +73,10 @@ fn remainder(local: &Local, log: &Log) -> Option<ClosedLog> {
     if records.iter().map(|record| record.len()).sum::<usize>() > RECORD_BYTES_MAX {
         return None;
     }
-    let mut remainder = ClosedLog::default();
-    remainder.start = log.end();
-    remainder.records = records.into_iter().map(Vec::from).collect();
+    let remainder = ClosedLog {
+        start: log.end(),
+        records: records.into_iter().map(Vec::from).collect(),
+        ..ClosedLog::default()
+    };
     Some(remainder)
 }

@@ -46,11 +46,6 @@ impl Local {
         }
         true
     }
-
-    /// Says that this node has drained. It is the same as [`crate::Node::finish_serving`].
-    pub fn await_release(&self) {
-        self.node.finish_serving();
-    }
 }
 
 /// The logs of all shards that `select` picks, with their terms.

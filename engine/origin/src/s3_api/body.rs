@@ -10,7 +10,7 @@ use crate::{BodyFraming, BodyPart, BodyStream, OriginError, RequestBody};
 
 /// The length and checksums that the client announced for a body.
 #[derive(Clone, Debug, Default)]
-pub struct Expected {
+pub(crate) struct Expected {
     pub bytes: Option<u64>,
     /// Content-MD5 and the checksums in headers.
     checksums: Vec<Checksum>,
@@ -21,7 +21,7 @@ pub struct Expected {
 
 impl Expected {
     /// Reads the announced length and checksums from the request.
-    pub fn of(call: &Call, body: &RequestBody) -> Outcome<Expected> {
+    pub(crate) fn of(call: &Call, body: &RequestBody) -> Outcome<Expected> {
         let mut expected = Expected::default();
         for (name, value) in &call.headers {
             let Some(algorithm) = Algorithm::of_header(name.as_str()) else { continue };
@@ -39,11 +39,11 @@ impl Expected {
     }
 
     /// Adds an algorithm whose checksum must be computed.
-    pub fn also(&mut self, algorithm: Option<Algorithm>) {
+    pub(crate) fn also(&mut self, algorithm: Option<Algorithm>) {
         self.algorithms.extend(algorithm.filter(|known| !self.algorithms.contains(known)));
     }
 
-    pub fn check(&self, digests: &[Checksum]) -> Outcome<()> {
+    pub(crate) fn check(&self, digests: &[Checksum]) -> Outcome<()> {
         let holds = |expected: &Checksum| digests.contains(expected);
         match self.checksums.iter().find(|expected| !holds(expected)) {
             Some(expected) => Err(mismatch(expected.algorithm())),
@@ -69,7 +69,7 @@ fn mismatch(algorithm: Algorithm) -> Failure {
 }
 
 /// Receives a body of at most `bytes_max` into memory.
-pub async fn receive_small(
+pub(crate) async fn receive_small(
     body: RequestBody,
     mut expected: Expected,
     bytes_max: usize,
@@ -92,13 +92,13 @@ pub async fn receive_small(
     Ok(all)
 }
 
-pub enum Step {
+pub(crate) enum Step {
     Data(bytes::Bytes),
     Trailer(Vec<(String, String)>),
 }
 
 /// The next data or trailer of a body, or `None` at its end.
-pub async fn next_step(body: &mut BodyStream) -> Outcome<Option<Step>> {
+pub(crate) async fn next_step(body: &mut BodyStream) -> Outcome<Option<Step>> {
     match body.next().await {
         Some(BodyPart::Data(bytes)) => Ok(Some(Step::Data(bytes))),
         Some(BodyPart::Trailer(trailer)) => Ok(Some(Step::Trailer(trailer))),
@@ -107,7 +107,7 @@ pub async fn next_step(body: &mut BodyStream) -> Outcome<Option<Step>> {
     }
 }
 
-pub fn expect_trailer(expected: &mut Expected, trailer: &[(String, String)]) -> Outcome<()> {
+pub(crate) fn expect_trailer(expected: &mut Expected, trailer: &[(String, String)]) -> Outcome<()> {
     for (name, value) in trailer {
         let Some(algorithm) = algorithm_of_header(name) else { continue };
         if !expected.algorithms.contains(&algorithm) {

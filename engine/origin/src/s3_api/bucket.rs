@@ -13,7 +13,7 @@ use crate::OriginAnswer;
 const REGION: &str = "us-east-1";
 
 /// `buckets` are names and creation times.
-pub fn bucket_list_response(buckets: &[(String, UnixMillis)]) -> OriginAnswer {
+pub(crate) fn bucket_list_response(buckets: &[(String, UnixMillis)]) -> OriginAnswer {
     let xml = XmlWriter::document("ListAllMyBucketsResult", |xml| {
         write_owner(xml);
         xml.group("Buckets", |xml| {
@@ -28,14 +28,14 @@ pub fn bucket_list_response(buckets: &[(String, UnixMillis)]) -> OriginAnswer {
     xml_answer(200, xml.into())
 }
 
-pub fn head_bucket_response() -> OriginAnswer {
+pub(crate) fn head_bucket_response() -> OriginAnswer {
     let mut headers = HeaderMap::new();
     headers.insert("x-amz-bucket-region", HeaderValue::from_static(REGION));
     OriginAnswer::empty(200, headers)
 }
 
 /// The default region is an empty element, as on S3.
-pub fn location_response() -> OriginAnswer {
+pub(crate) fn location_response() -> OriginAnswer {
     let xml = XmlWriter::document("LocationConstraint", |_| {});
     xml_answer(200, Bytes::from(xml))
 }

@@ -32,7 +32,7 @@ const HEADERS_IGNORED: [&str; 11] = [
 
 /// A request without its body.
 #[derive(Clone, Debug)]
-pub struct Call {
+pub(crate) struct Call {
     pub clock: Clock,
     pub method: Method,
     pub bucket_name: String,
@@ -54,7 +54,7 @@ fn parse_query(query_raw: &str) -> Outcome<Vec<(String, String)>> {
 
 impl Call {
     /// Splits a request into its decoded head and its body.
-    pub fn decode(request: OriginRequest, clock: &Clock) -> Outcome<(Call, RequestBody)> {
+    pub(crate) fn decode(request: OriginRequest, clock: &Clock) -> Outcome<(Call, RequestBody)> {
         // The expectation is unknown to this origin, so it cannot be met.
         if request.headers.contains_key(http::header::EXPECT) {
             return Err(refused(Code::ExpectationFailed));
@@ -71,12 +71,12 @@ impl Call {
     }
 
     /// The value of a query parameter.
-    pub fn parameter(&self, name: &str) -> Option<&str> {
+    pub(crate) fn parameter(&self, name: &str) -> Option<&str> {
         self.query.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
     /// A parameter that is a number.
-    pub fn number(&self, name: &'static str, default: u32) -> Outcome<u32> {
+    pub(crate) fn number(&self, name: &'static str, default: u32) -> Outcome<u32> {
         match self.parameter(name) {
             None | Some("") => Ok(default),
             Some(text) => text.parse().map_err(|_| {
@@ -86,7 +86,7 @@ impl Call {
     }
 
     /// Refuses a query that has other parameters than these.
-    pub fn allow_parameters(&self, allowed: &[&str]) -> Outcome<()> {
+    pub(crate) fn allow_parameters(&self, allowed: &[&str]) -> Outcome<()> {
         let known = |name: &str| allowed.contains(&name) || QUERY_IGNORED.contains(&name);
         match self.query.iter().find(|(name, _)| !known(name)) {
             Some((name, _)) => Err(not_implemented(&format!("the query parameter {name:?}"))),
@@ -95,7 +95,7 @@ impl Call {
     }
 
     /// Rejects `x-amz-` headers other than these. A name that ends in `-` is a prefix.
-    pub fn allow_headers(&self, allowed: &[&str]) -> Outcome<()> {
+    pub(crate) fn allow_headers(&self, allowed: &[&str]) -> Outcome<()> {
         let fits = |name: &str, known: &str| {
             name == known || (known.ends_with('-') && name.starts_with(known))
         };
@@ -111,20 +111,20 @@ impl Call {
     }
 
     /// A header's value as text. Invalid UTF-8 is rejected.
-    pub fn header(&self, name: &str) -> Outcome<Option<&str>> {
+    pub(crate) fn header(&self, name: &str) -> Outcome<Option<&str>> {
         self.headers.get(name).map(|value| text_of(name, value.as_bytes())).transpose()
     }
 }
 
 /// A header's value as text.
-pub fn text_of<'a>(name: &str, value: &'a [u8]) -> Outcome<&'a str> {
+pub(crate) fn text_of<'a>(name: &str, value: &'a [u8]) -> Outcome<&'a str> {
     std::str::from_utf8(value).map_err(|_| {
         refused_because(Code::InvalidArgument, format!("the header {name} is not UTF-8"))
     })
 }
 
 /// Rejects a key that is longer than S3 allows.
-pub fn check_key(key: &str) -> Outcome<()> {
+pub(crate) fn check_key(key: &str) -> Outcome<()> {
     if key.len() > KEY_BYTES_MAX {
         return Err(refused(Code::KeyTooLongError));
     }
@@ -132,7 +132,7 @@ pub fn check_key(key: &str) -> Outcome<()> {
 }
 
 /// The 501 for an operation that is not mapped.
-pub fn unknown(call: &Call) -> Failure {
+pub(crate) fn unknown(call: &Call) -> Failure {
     let parameters: Vec<&str> = call.query.iter().map(|(name, _)| name.as_str()).collect();
     not_implemented(&format!("{} with the parameters {parameters:?}", call.method))
 }

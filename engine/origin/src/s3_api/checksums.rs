@@ -8,29 +8,29 @@ use nilas_net::checksum::Algorithm;
 use super::xml::XmlWriter;
 
 /// `x-amz-checksum-type` of a checksum over all bytes.
-pub const FULL_OBJECT: &str = "FULL_OBJECT";
+pub(crate) const FULL_OBJECT: &str = "FULL_OBJECT";
 /// `x-amz-checksum-type` of a checksum over the parts' checksums.
-pub const COMPOSITE: &str = "COMPOSITE";
+pub(crate) const COMPOSITE: &str = "COMPOSITE";
 
 /// The algorithm of this name in `x-amz-checksum-algorithm`.
-pub fn algorithm_named(name: &str) -> Option<Algorithm> {
+pub(crate) fn algorithm_named(name: &str) -> Option<Algorithm> {
     Algorithm::ALL
         .into_iter()
         .find(|known| *known != Algorithm::Md5 && known.name().eq_ignore_ascii_case(name))
 }
 
 /// The algorithm whose checksum is in the header `x-amz-checksum-…`.
-pub fn algorithm_of_header(name: &str) -> Option<Algorithm> {
+pub(crate) fn algorithm_of_header(name: &str) -> Option<Algorithm> {
     Algorithm::of_header(name).filter(|known| *known != Algorithm::Md5)
 }
 
 /// The XML element that holds a checksum of this algorithm.
-pub fn xml_name(algorithm: Algorithm) -> String {
+pub(crate) fn xml_name(algorithm: Algorithm) -> String {
     format!("Checksum{}", algorithm.name())
 }
 
 /// The types that a multipart object's checksum may have, the usual one first.
-pub fn multipart_types(algorithm: Algorithm) -> &'static [&'static str] {
+pub(crate) fn multipart_types(algorithm: Algorithm) -> &'static [&'static str] {
     match algorithm {
         Algorithm::Crc64Nvme => &[FULL_OBJECT],
         Algorithm::Crc32 | Algorithm::Crc32C => &[COMPOSITE, FULL_OBJECT],
@@ -39,7 +39,7 @@ pub fn multipart_types(algorithm: Algorithm) -> &'static [&'static str] {
 }
 
 /// Writes an object's checksums, kept by header name.
-pub fn write_checksums(xml: &mut XmlWriter, checksums: &BTreeMap<String, String>) {
+pub(crate) fn write_checksums(xml: &mut XmlWriter, checksums: &BTreeMap<String, String>) {
     for (name, value) in checksums {
         if let Some(algorithm) = algorithm_of_header(name) {
             xml.text(&xml_name(algorithm), value);

@@ -11,7 +11,7 @@ use super::failure::{Failure, Outcome, not_implemented, refused};
 
 /// The conditions of one request.
 #[derive(Clone, Debug, Default)]
-pub struct Conditions {
+pub(crate) struct Conditions {
     matches: Option<String>,
     none_match: Option<String>,
     modified_since: Option<UnixSeconds>,
@@ -20,7 +20,7 @@ pub struct Conditions {
 
 /// The result of evaluating the conditions of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     Proceed,
     NotModified,
     Failed(&'static str),
@@ -29,7 +29,7 @@ pub enum Verdict {
 impl Conditions {
     /// Reads the conditional headers whose names start with `prefix`. An invalid date is ignored
     /// (RFC 9110 §13.1.3).
-    pub fn of(headers: &HeaderMap, prefix: &str) -> Conditions {
+    pub(crate) fn of(headers: &HeaderMap, prefix: &str) -> Conditions {
         let text = |name: &str| {
             let value = headers.get(format!("{prefix}{name}"))?;
             Some(String::from_utf8_lossy(value.as_bytes()).into_owned())
@@ -44,7 +44,7 @@ impl Conditions {
     }
 
     /// Evaluates the conditions for a read of an object with this ETag and modification time.
-    pub fn verdict(&self, etag: &str, modified: UnixMillis) -> Verdict {
+    pub(crate) fn verdict(&self, etag: &str, modified: UnixMillis) -> Verdict {
         let modified = UnixSeconds::from(modified);
         match (&self.matches, self.unmodified_since) {
             (Some(tags), _) if !names(tags, etag) => return Verdict::Failed("If-Match"),
@@ -60,7 +60,7 @@ impl Conditions {
     }
 
     /// Rejects a copy whose source fails the conditions.
-    pub fn allow_source(&self, source: ObjectHead<'_>) -> Outcome<()> {
+    pub(crate) fn allow_source(&self, source: ObjectHead<'_>) -> Outcome<()> {
         match self.verdict(&source.metadata.etag, source.modified) {
             Verdict::Proceed => Ok(()),
             Verdict::NotModified => Err(failed("x-amz-copy-source-If-None-Match")),
@@ -69,7 +69,7 @@ impl Conditions {
     }
 
     /// Rejects a write if the current object fails the conditions.
-    pub fn allow_write(&self, current: Option<ObjectHead<'_>>) -> Outcome<()> {
+    pub(crate) fn allow_write(&self, current: Option<ObjectHead<'_>>) -> Outcome<()> {
         match (&self.matches, current) {
             (Some(_), None) => return Err(refused(Code::NoSuchKey)),
             (Some(tags), Some(object)) if !names(tags, &object.metadata.etag) => {
@@ -84,7 +84,7 @@ impl Conditions {
     }
 
     /// Rejects conditions that S3 does not support on writes.
-    pub fn check_write_form(&self) -> Outcome<()> {
+    pub(crate) fn check_write_form(&self) -> Outcome<()> {
         if self.none_match.as_deref().is_some_and(|tags| tags.trim() != "*") {
             return Err(not_implemented("If-None-Match on a write with anything but *"));
         }
@@ -95,12 +95,12 @@ impl Conditions {
     }
 }
 
-pub fn failed(condition: &str) -> Failure {
+pub(crate) fn failed(condition: &str) -> Failure {
     Failure::Refused(S3Error::new(Code::PreconditionFailed).with("Condition", condition))
 }
 
 /// Whether a list of entity tags names this one. Weak tags match, quotes may be missing.
-pub fn names(tags: &str, etag: &str) -> bool {
+pub(crate) fn names(tags: &str, etag: &str) -> bool {
     tags.split(',').map(str::trim).any(|tag| {
         let tag = tag.strip_prefix("W/").unwrap_or(tag);
         tag == "*" || tag.trim_matches('"') == etag

@@ -12,10 +12,10 @@ use super::xml::XmlWriter;
 use crate::OriginAnswer;
 
 /// The header that makes a PUT a copy.
-pub const COPY_SOURCE: &str = "x-amz-copy-source";
+pub(crate) const COPY_SOURCE: &str = "x-amz-copy-source";
 
 /// A decoded CopyObject.
-pub struct CopyRequest {
+pub(crate) struct CopyRequest {
     pub source_bucket: String,
     pub source_key: String,
     /// Whether the metadata comes from the request instead of the source.
@@ -23,7 +23,7 @@ pub struct CopyRequest {
 }
 
 impl CopyRequest {
-    pub fn of(call: &Call) -> Outcome<CopyRequest> {
+    pub(crate) fn of(call: &Call) -> Outcome<CopyRequest> {
         check_key(&call.key)?;
         call.allow_parameters(&[])?;
         let mut allowed = WRITE_HEADERS.to_vec();
@@ -49,7 +49,7 @@ impl CopyRequest {
     }
 }
 
-pub fn copied(call: &Call, object: &ObjectMetadata) -> OriginAnswer {
+pub(crate) fn copied(call: &Call, object: &ObjectMetadata) -> OriginAnswer {
     let xml = XmlWriter::document("CopyObjectResult", |xml| {
         xml.text("LastModified", &iso(call.clock.wall()));
         xml.text("ETag", &format!("\"{}\"", object.etag));
@@ -70,7 +70,7 @@ fn replaces_metadata(call: &Call) -> Outcome<bool> {
 }
 
 /// Bucket and key of a copy's source.
-pub fn parse_source(source: &str) -> Outcome<(String, String)> {
+pub(crate) fn parse_source(source: &str) -> Outcome<(String, String)> {
     let source = parse_copy_source(source.as_bytes())
         .map_err(|error| refused_because(Code::InvalidArgument, error.to_string()))?;
     match source.version_id {

@@ -9,7 +9,7 @@ use super::failure::{Failure, Outcome, not_implemented, xml_answer};
 use super::xml::XmlWriter;
 use crate::{OriginAnswer, RequestBody};
 
-pub async fn read_delete_list(call: &Call, body: RequestBody) -> Outcome<DeleteList> {
+pub(crate) async fn read_delete_list(call: &Call, body: RequestBody) -> Outcome<DeleteList> {
     call.allow_parameters(&["delete"])?;
     call.allow_headers(&["x-amz-checksum-"])?;
     let expected = Expected::of(call, &body)?;
@@ -18,7 +18,7 @@ pub async fn read_delete_list(call: &Call, body: RequestBody) -> Outcome<DeleteL
 }
 
 /// The key of an entry that names the current version.
-pub fn key_to_delete(object: &ListedObject) -> Outcome<&str> {
+pub(crate) fn key_to_delete(object: &ListedObject) -> Outcome<&str> {
     match &object.version_id {
         Some(_) => Err(not_implemented("deletes of an object's earlier version")),
         None if object.is_conditional => Err(not_implemented("conditions in DeleteObjects")),
@@ -27,7 +27,7 @@ pub fn key_to_delete(object: &ListedObject) -> Outcome<&str> {
 }
 
 /// `outcomes` are in the order of the list.
-pub fn delete_response(
+pub(crate) fn delete_response(
     list: &DeleteList,
     outcomes: impl Iterator<Item = Outcome<()>>,
 ) -> OriginAnswer {

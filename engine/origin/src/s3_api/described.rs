@@ -22,12 +22,12 @@ pub const KEPT_HEADERS: [&str; 6] = [
 pub const METADATA_BYTES_MAX: usize = 2048;
 
 /// `x-amz-` headers of every write.
-pub const WRITE_HEADERS: [&str; 4] =
+pub(crate) const WRITE_HEADERS: [&str; 4] =
     ["x-amz-acl", "x-amz-checksum-", "x-amz-meta-", "x-amz-storage-class"];
 
 /// The metadata that is stored with an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ObjectMetadata {
+pub(crate) struct ObjectMetadata {
     /// The ETag without quotes.
     pub etag: String,
     /// System headers of the object by lower-case name: content type, cache control, and so on.
@@ -42,14 +42,14 @@ pub struct ObjectMetadata {
 
 /// One version of an object, as a HEAD describes it.
 #[derive(Clone, Copy, Debug)]
-pub struct ObjectHead<'a> {
+pub(crate) struct ObjectHead<'a> {
     pub metadata: &'a ObjectMetadata,
     pub bytes: u64,
     pub modified: UnixMillis,
 }
 
 /// Reads the object's metadata from the request. The ETag and the checksums are filled in later.
-pub fn describe(call: &Call) -> Outcome<ObjectMetadata> {
+pub(crate) fn describe(call: &Call) -> Outcome<ObjectMetadata> {
     check_only_value(call, "x-amz-acl", &["private", "bucket-owner-full-control"])?;
     check_only_value(call, "x-amz-storage-class", &["STANDARD"])?;
     let mut described = ObjectMetadata { metadata: metadata(call)?, ..ObjectMetadata::default() };

@@ -9,7 +9,7 @@ use super::failure::{Outcome, refused};
 
 /// A part as the client names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CompletedPart {
+pub(crate) struct CompletedPart {
     pub number: u32,
     pub etag: String,
     /// The checksum by the upload's algorithm, as base64.
@@ -42,7 +42,7 @@ struct Named {
 }
 
 /// Reads the list; at least one part, at most `parts_max`.
-pub fn read_completed_parts(xml: &[u8], parts_max: usize) -> Outcome<Vec<CompletedPart>> {
+pub(crate) fn read_completed_parts(xml: &[u8], parts_max: usize) -> Outcome<Vec<CompletedPart>> {
     let malformed = || refused(Code::MalformedXML);
     let text = std::str::from_utf8(xml).map_err(|_| malformed())?;
     let list: List = from_str(text).map_err(|_| malformed())?;

@@ -8,14 +8,14 @@ use nilas_net::{Code, S3Error};
 use crate::{AnswerBody, OriginAnswer, OriginError, OriginResult, Signer};
 
 #[derive(Debug)]
-pub enum Failure {
+pub(crate) enum Failure {
     /// The response is this S3 error.
     Refused(S3Error),
     /// There is no response.
     Broken(OriginError),
 }
 
-pub type Outcome<T> = Result<T, Failure>;
+pub(crate) type Outcome<T> = Result<T, Failure>;
 
 impl From<S3Error> for Failure {
     fn from(error: S3Error) -> Failure {
@@ -30,23 +30,27 @@ impl From<OriginError> for Failure {
 }
 
 /// The `NotImplemented` error for a feature that this origin does not support.
-pub fn not_implemented(what: &str) -> Failure {
+pub(crate) fn not_implemented(what: &str) -> Failure {
     let message = format!("this bucket's origin does not implement {what}");
     Failure::Refused(S3Error::because(Code::NotImplemented, message))
 }
 
 /// An error with its default message.
-pub fn refused(code: Code) -> Failure {
+pub(crate) fn refused(code: Code) -> Failure {
     Failure::Refused(S3Error::new(code))
 }
 
 /// An error that says what to change.
-pub fn refused_because(code: Code, message: impl Into<String>) -> Failure {
+pub(crate) fn refused_because(code: Code, message: impl Into<String>) -> Failure {
     Failure::Refused(S3Error::because(code, message.into()))
 }
 
 /// Converts an S3 error into its response.
-pub fn settle(outcome: Outcome<OriginAnswer>, resource: &str, is_head: bool) -> OriginResult {
+pub(crate) fn settle(
+    outcome: Outcome<OriginAnswer>,
+    resource: &str,
+    is_head: bool,
+) -> OriginResult {
     match outcome {
         Ok(response) => Ok(response),
         Err(Failure::Broken(error)) => Err(error),
@@ -68,7 +72,7 @@ fn error_response(error: &S3Error, resource: &str, is_head: bool) -> OriginAnswe
 }
 
 /// A response with an XML body.
-pub fn xml_answer(status: u16, xml: Bytes) -> OriginAnswer {
+pub(crate) fn xml_answer(status: u16, xml: Bytes) -> OriginAnswer {
     let mut headers = HeaderMap::new();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
     headers.insert(CONTENT_LENGTH, HeaderValue::from(xml.len()));
@@ -77,14 +81,14 @@ pub fn xml_answer(status: u16, xml: Bytes) -> OriginAnswer {
 }
 
 /// The code in an XML error body of S3, Azure or GCS.
-pub fn error_code(xml: &[u8]) -> Option<&str> {
+pub(crate) fn error_code(xml: &[u8]) -> Option<&str> {
     let (_, rest) = xml.utf8_chunks().next()?.valid().split_once("<Code>")?;
     let (code, _) = rest.split_once("</Code>")?;
     code.bytes().all(|byte| byte.is_ascii_alphanumeric()).then_some(code)
 }
 
 /// Rejects every signer but the node's, for an origin that cannot authorise S3 identities.
-pub fn require_node_identity(signer: &Signer) -> Outcome<()> {
+pub(crate) fn require_node_identity(signer: &Signer) -> Outcome<()> {
     let message = "This bucket's origin is not S3 and cannot authorise this request. Sign it with an access key \
         of this node that has no origin_access_key.";
     (*signer == Signer::Node)

@@ -14,11 +14,11 @@ use super::xml::XmlWriter;
 use crate::OriginAnswer;
 
 /// S3's limit on entries in one page.
-pub const PAGE_ENTRIES_MAX: u32 = 1000;
+pub(crate) const PAGE_ENTRIES_MAX: u32 = 1000;
 
 /// The parameters of a ListObjects request.
 #[derive(Debug)]
-pub struct Ask {
+pub(crate) struct Ask {
     pub prefix: String,
     pub delimiter: String,
     pub entries_max: u32,
@@ -28,7 +28,7 @@ pub struct Ask {
 }
 
 impl Ask {
-    pub fn of(call: &Call) -> Outcome<Ask> {
+    pub(crate) fn of(call: &Call) -> Outcome<Ask> {
         call.allow_parameters(&[
             "prefix",
             "delimiter",
@@ -65,7 +65,7 @@ impl Ask {
         })
     }
 
-    pub fn roll_up(&self, key: &str) -> Option<String> {
+    pub(crate) fn roll_up(&self, key: &str) -> Option<String> {
         let rest = key.strip_prefix(&self.prefix)?;
         let at = rest.find(&self.delimiter).filter(|_| !self.delimiter.is_empty())?;
         Some(key[..self.prefix.len() + at + self.delimiter.len()].to_owned())
@@ -77,7 +77,7 @@ impl Ask {
 }
 
 /// Whether names are to be percent-encoded.
-pub fn encodes_names(call: &Call) -> Outcome<bool> {
+pub(crate) fn encodes_names(call: &Call) -> Outcome<bool> {
     match call.parameter("encoding-type") {
         None | Some("") => Ok(false),
         Some("url") => Ok(true),
@@ -89,7 +89,7 @@ pub fn encodes_names(call: &Call) -> Outcome<bool> {
 }
 
 /// A name as it appears in a listing: percent-encoded if `encodes` is set.
-pub fn encoded_name(name: &str, encodes: bool) -> String {
+pub(crate) fn encoded_name(name: &str, encodes: bool) -> String {
     if !encodes {
         return name.to_owned();
     }
@@ -107,7 +107,7 @@ fn read_token(token: &str) -> Outcome<String> {
 
 /// An object in a listing.
 #[derive(Debug)]
-pub struct Listed {
+pub(crate) struct Listed {
     pub key: String,
     pub etag: String,
     pub bytes: u64,
@@ -116,7 +116,7 @@ pub struct Listed {
 
 /// One page of results.
 #[derive(Debug, Default)]
-pub struct Page {
+pub(crate) struct Page {
     pub objects: Vec<Listed>,
     pub common_prefixes: Vec<String>,
     /// The position at which the next page starts, if the listing is truncated.
@@ -124,11 +124,11 @@ pub struct Page {
 }
 
 impl Page {
-    pub fn entries(&self) -> usize {
+    pub(crate) fn entries(&self) -> usize {
         self.objects.len() + self.common_prefixes.len()
     }
 
-    pub fn response(&self, call: &Call, ask: &Ask) -> OriginAnswer {
+    pub(crate) fn response(&self, call: &Call, ask: &Ask) -> OriginAnswer {
         let xml = XmlWriter::document("ListBucketResult", |xml| write_page(xml, call, ask, self));
         xml_answer(200, xml.into())
     }
@@ -180,7 +180,7 @@ fn write_object(xml: &mut XmlWriter, ask: &Ask, object: &Listed, with_owner: boo
 }
 
 /// The one owner of every bucket and object.
-pub fn write_owner(xml: &mut XmlWriter) {
+pub(crate) fn write_owner(xml: &mut XmlWriter) {
     xml.group("Owner", |xml| {
         xml.text("ID", "local");
         xml.text("DisplayName", "local");
@@ -188,6 +188,6 @@ pub fn write_owner(xml: &mut XmlWriter) {
 }
 
 /// A time in the ISO 8601 format of S3's XML.
-pub fn iso(time: UnixMillis) -> String {
+pub(crate) fn iso(time: UnixMillis) -> String {
     String::from_utf8_lossy(&iso_date(time)).into_owned()
 }

@@ -21,7 +21,7 @@ const PART_BYTES_MIN: u64 = 5 * 1024 * 1024;
 /// Bytes of a list of all parts, with their checksums.
 const PART_LIST_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-pub fn part_number(call: &Call) -> Outcome<u32> {
+pub(crate) fn part_number(call: &Call) -> Outcome<u32> {
     let number = call.number("partNumber", 0)?;
     if (1..=PART_NUMBER_MAX).contains(&number) {
         return Ok(number);
@@ -32,13 +32,13 @@ pub fn part_number(call: &Call) -> Outcome<u32> {
 }
 
 /// The body of CompleteMultipartUpload.
-pub async fn read_part_list(body: RequestBody) -> Outcome<Vec<CompletedPart>> {
+pub(crate) async fn read_part_list(body: RequestBody) -> Outcome<Vec<CompletedPart>> {
     // Checksums in the request's headers apply to the object, not to this body.
     let list = receive_small(body, Expected::default(), PART_LIST_BYTES_MAX).await?;
     read_completed_parts(&list, PART_NUMBER_MAX as usize)
 }
 
-pub fn check_part_order(named: &[CompletedPart]) -> Outcome<()> {
+pub(crate) fn check_part_order(named: &[CompletedPart]) -> Outcome<()> {
     if named.windows(2).any(|pair| pair[0].number >= pair[1].number) {
         return Err(refused(Code::InvalidPartOrder));
     }
@@ -46,7 +46,9 @@ pub fn check_part_order(named: &[CompletedPart]) -> Outcome<()> {
 }
 
 /// `parts` are numbers and sizes in bytes.
-pub fn check_part_sizes(mut parts: impl DoubleEndedIterator<Item = (u32, u64)>) -> Outcome<()> {
+pub(crate) fn check_part_sizes(
+    mut parts: impl DoubleEndedIterator<Item = (u32, u64)>,
+) -> Outcome<()> {
     parts.next_back();
     let Some((number, _)) = parts.find(|(_, bytes)| *bytes < PART_BYTES_MIN) else { return Ok(()) };
     let error = S3Error::new(Code::EntityTooSmall)
@@ -55,7 +57,7 @@ pub fn check_part_sizes(mut parts: impl DoubleEndedIterator<Item = (u32, u64)>) 
     Err(error.into())
 }
 
-pub fn check_size(call: &Call, bytes: u64) -> Outcome<()> {
+pub(crate) fn check_size(call: &Call, bytes: u64) -> Outcome<()> {
     match call.header("x-amz-mp-object-size")? {
         Some(said) if said.parse() != Ok(bytes) => {
             let message =
@@ -66,7 +68,7 @@ pub fn check_size(call: &Call, bytes: u64) -> Outcome<()> {
     }
 }
 
-pub fn initiated(call: &Call, id: &str) -> OriginAnswer {
+pub(crate) fn initiated(call: &Call, id: &str) -> OriginAnswer {
     let xml = XmlWriter::document("InitiateMultipartUploadResult", |xml| {
         xml.text("Bucket", &call.bucket_name);
         xml.text("Key", &call.key);
@@ -75,7 +77,7 @@ pub fn initiated(call: &Call, id: &str) -> OriginAnswer {
     xml_answer(200, Bytes::from(xml))
 }
 
-pub fn completed(call: &Call, object: &ObjectMetadata) -> OriginAnswer {
+pub(crate) fn completed(call: &Call, object: &ObjectMetadata) -> OriginAnswer {
     let xml = XmlWriter::document("CompleteMultipartUploadResult", |xml| {
         xml.text("Location", &format!("/{}/{}", call.bucket_name, call.key));
         xml.text("Bucket", &call.bucket_name);

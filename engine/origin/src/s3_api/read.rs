@@ -28,7 +28,7 @@ const OVERRIDES: [(&str, &str); 6] = [
 const CONTENT_TYPE_DEFAULT: &str = "binary/octet-stream";
 
 /// Refuses parameters and headers that reads do not support.
-pub fn check_read(call: &Call) -> Outcome<()> {
+pub(crate) fn check_read(call: &Call) -> Outcome<()> {
     if call.parameter("partNumber").is_some() {
         return Err(not_implemented("reads by partNumber"));
     }
@@ -39,7 +39,7 @@ pub fn check_read(call: &Call) -> Outcome<()> {
 }
 
 /// The response without the object's bytes, and which bytes its body is to carry, if any.
-pub fn read_response(
+pub(crate) fn read_response(
     call: &Call,
     object: ObjectHead<'_>,
 ) -> Outcome<(OriginAnswer, Option<ByteRange>)> {
@@ -136,7 +136,7 @@ fn validators(object: ObjectHead<'_>) -> Outcome<HeaderMap> {
 }
 
 /// An ETag as its header's value.
-pub fn quoted(etag: &str) -> Outcome<HeaderValue> {
+pub(crate) fn quoted(etag: &str) -> Outcome<HeaderValue> {
     value_of(&format!("\"{etag}\""))
 }
 
@@ -147,11 +147,11 @@ fn date_value(time: UnixMillis) -> HeaderValue {
 
 /// A header value from stored metadata. Only valid values are stored, so an invalid one means that
 /// the metadata is damaged.
-pub fn value_of(text: &str) -> Outcome<HeaderValue> {
+pub(crate) fn value_of(text: &str) -> Outcome<HeaderValue> {
     HeaderValue::from_bytes(text.as_bytes()).map_err(|_| damaged(text))
 }
 
-pub fn name_of(text: &str) -> Outcome<HeaderName> {
+pub(crate) fn name_of(text: &str) -> Outcome<HeaderName> {
     HeaderName::from_bytes(text.as_bytes()).map_err(|_| damaged(text))
 }
 

@@ -5,13 +5,13 @@ use std::fmt::Write;
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
 #[derive(Debug)]
-pub struct XmlWriter {
+pub(crate) struct XmlWriter {
     text: String,
 }
 
 impl XmlWriter {
     /// The whole document: a root element in S3's namespace, filled by `content`.
-    pub fn document(root: &str, content: impl FnOnce(&mut XmlWriter)) -> String {
+    pub(crate) fn document(root: &str, content: impl FnOnce(&mut XmlWriter)) -> String {
         let mut writer =
             XmlWriter { text: String::from(r#"<?xml version="1.0" encoding="UTF-8"?>"#) };
         write!(writer.text, "\n<{root} xmlns=\"{NAMESPACE}\">").expect("a string takes all text");
@@ -21,21 +21,21 @@ impl XmlWriter {
     }
 
     /// Writes an element with child elements.
-    pub fn group(&mut self, name: &str, content: impl FnOnce(&mut XmlWriter)) {
+    pub(crate) fn group(&mut self, name: &str, content: impl FnOnce(&mut XmlWriter)) {
         write!(self.text, "<{name}>").expect("a string takes all text");
         content(self);
         write!(self.text, "</{name}>").expect("a string takes all text");
     }
 
     /// Writes an element with text.
-    pub fn text(&mut self, name: &str, value: &str) {
+    pub(crate) fn text(&mut self, name: &str, value: &str) {
         write!(self.text, "<{name}>").expect("a string takes all text");
         self.escape(value);
         write!(self.text, "</{name}>").expect("a string takes all text");
     }
 
     /// Writes an element with text, if `value` is present.
-    pub fn optional(&mut self, name: &str, value: Option<&str>) {
+    pub(crate) fn optional(&mut self, name: &str, value: Option<&str>) {
         if let Some(value) = value {
             self.text(name, value);
         }

@@ -18,7 +18,7 @@ const DUAL_STACK_DOMAINS: [&str; 2] = ["api.aws", "api.amazonwebservices.com.cn"
 pub const DEFAULT_REGION: &str = "us-east-1";
 
 /// The domain of the partition that a region belongs to.
-pub fn partition_domain(region: &str) -> &'static str {
+pub(crate) fn partition_domain(region: &str) -> &'static str {
     let partition = DOMAINS.iter().find(|(prefix, _)| region.starts_with(prefix));
     partition.expect("the last prefix is empty").1
 }

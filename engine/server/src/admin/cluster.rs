@@ -26,7 +26,7 @@ const LOCATE_EXAMPLE: &str = "send ?bucket=BUCKET&key=KEY, percent-encoded";
 
 /// What the admin port knows of a node's cluster. Clones share it.
 #[derive(Clone)]
-pub struct ClusterView {
+pub(crate) struct ClusterView {
     pub(super) cluster: Cluster,
     seed_failures: Arc<AtomicU64>,
     drained_at: Arc<OnceLock<Monotonic>>,
@@ -34,7 +34,7 @@ pub struct ClusterView {
 
 impl ClusterView {
     /// `seed_failures` counts the failed lookups of seeds.
-    pub fn new(cluster: Cluster, seed_failures: Arc<AtomicU64>) -> ClusterView {
+    pub(crate) fn new(cluster: Cluster, seed_failures: Arc<AtomicU64>) -> ClusterView {
         ClusterView { cluster, seed_failures, drained_at: Arc::default() }
     }
 

@@ -44,7 +44,7 @@ impl AdminState {
 
 /// The outcome of the reloads so far.
 #[derive(Clone, Debug, Default, serde::Serialize)]
-pub struct ReloadStatus {
+pub(crate) struct ReloadStatus {
     /// Reloads that were applied.
     pub succeeded: u64,
     /// Reloads that were rejected.

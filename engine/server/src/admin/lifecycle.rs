@@ -31,7 +31,7 @@ pub struct Lifecycle(Arc<AtomicU8>);
 
 impl Lifecycle {
     /// The phase now.
-    pub fn phase(&self) -> Phase {
+    pub(crate) fn phase(&self) -> Phase {
         match self.0.load(Ordering::SeqCst) {
             0 => Phase::Starting,
             1 => Phase::Ready,

@@ -27,9 +27,9 @@ use super::pacer::Lane;
 use super::{AdminState, route, transport};
 
 /// Connections at a time.
-pub const CONNECTIONS_MAX: usize = 256;
+pub(crate) const CONNECTIONS_MAX: usize = 256;
 /// How long a connection takes new requests; its last one may take as long again.
-pub const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
+pub(crate) const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 /// A pause after a failed accept: the process may be out of descriptors.
 const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A request that follows the last response on its connection sooner than this is sent back to back.

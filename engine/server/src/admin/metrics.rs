@@ -18,11 +18,11 @@ mod tests;
 
 pub(crate) use block::block_text;
 pub(crate) use cluster::{cluster_text, peer_traffic_json};
-pub use family::{NodeFacts, prometheus_text};
+pub(crate) use family::{NodeFacts, prometheus_text};
 pub(crate) use monitoring::monitoring_text;
 pub(crate) use savings::savings_text;
-pub use stats::{stats_json, summary_json};
+pub(crate) use stats::{stats_json, summary_json};
 pub(crate) use tables::scans_text;
-pub use tables::tables_text;
+pub(crate) use tables::tables_text;
 pub(crate) use wal::wal_text;
 pub(crate) use write_back::{named_logs_text, write_back_text};

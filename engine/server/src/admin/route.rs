@@ -116,7 +116,7 @@ async fn ask_for_token(
 }
 
 /// The response to a request that may not see a page which `server.admin_token` protects.
-pub fn refusal(headers: &HeaderMap, token: Option<&Secret>) -> Option<Response> {
+pub(crate) fn refusal(headers: &HeaderMap, token: Option<&Secret>) -> Option<Response> {
     nilas_service::admin::refusal(headers, token).map(IntoResponse::into_response)
 }
 

@@ -12,6 +12,7 @@ use nilas_tables::Tables;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::listener::CONNECTION_LIFETIME;
 use super::*;
 
 mod cluster;
@@ -76,7 +77,7 @@ impl Server {
     }
 
     fn show_metrics(&self, metrics: Metrics, origin: Result<String, String>, purges: PurgePort) {
-        self.state.show(self.view(metrics, origin, purges));
+        self.state.show_view(self.view(metrics, origin, purges));
     }
 
     fn view(

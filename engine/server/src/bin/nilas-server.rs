@@ -109,7 +109,7 @@ async fn live(
     let (node, config) = start_with_admin(config, report, admin, Arc::clone(&state)).await?;
     // Only now: the shards, which are started from here, would inherit it.
     nilas_cache::telemetry::give_way_to_shards();
-    state.show_with_sign_in(&node);
+    state.show(&node);
     lifecycle.advance(Phase::Ready);
     print(&welcome(&config, &node, admin_address));
     let (catalogs, rules) = (config.catalogs.clone(), config.tables.rules.clone());

@@ -173,7 +173,7 @@ impl Plan {
 
     /// The same plan with one port for each bucket group, which a configuration with groups needs.
     #[must_use]
-    pub fn with_group_ports(mut self, ports: Vec<OriginPort>) -> Plan {
+    pub(crate) fn with_group_ports(mut self, ports: Vec<OriginPort>) -> Plan {
         self.origins.extend(ports.into_iter().map(|port| (port, OriginHealth::default())));
         self
     }
@@ -222,7 +222,7 @@ impl Plan {
 
     /// The same plan with a place for the records of refused and administrative requests.
     #[must_use]
-    pub fn with_audit(self, audit: AuditLog) -> Plan {
+    pub(crate) fn with_audit(self, audit: AuditLog) -> Plan {
         Plan { audit, ..self }
     }
 
@@ -248,7 +248,7 @@ impl Plan {
     }
 
     /// Where its shards note what is read.
-    pub fn tracer(&self) -> &Tracer {
+    pub(crate) fn tracer(&self) -> &Tracer {
         &self.tracer
     }
 

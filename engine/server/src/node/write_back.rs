@@ -66,12 +66,13 @@ pub(super) fn barrier(
 pub(super) fn file_barrier(write_back: &WriteBack) -> FileBarrier {
     let write_back = write_back.clone();
     Arc::new(move |files: CommitFiles| {
-        let mut commit = Commit::default();
-        commit.manifest_lists = files.manifest_lists;
-        commit.metadata_files = files.metadata_files;
-        commit.other_files = files.other_files;
-        commit.folders = files.folders;
-        commit.is_partial = files.is_partial;
+        let commit = Commit {
+            manifest_lists: files.manifest_lists,
+            metadata_files: files.metadata_files,
+            other_files: files.other_files,
+            folders: files.folders,
+            is_partial: files.is_partial,
+        };
         let write_back = write_back.clone();
         Box::pin(
             async move { write_back.commit_barrier(commit).await.map_err(|it| it.to_string()) },

@@ -20,7 +20,7 @@ const LOCK_LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A socket that listens, and its file, which goes with it.
 #[derive(Debug)]
-pub struct SocketFile {
+pub(crate) struct SocketFile {
     path: PathBuf,
     listener: UnixListener,
     /// What was made, so that another's in its place is left alone.
@@ -73,7 +73,7 @@ impl SocketFileError {
 }
 
 /// Looks whether `path` could be listened on; changes nothing.
-pub fn look(path: &Path) -> Result<(), SocketFileError> {
+pub(crate) fn look(path: &Path) -> Result<(), SocketFileError> {
     open_folder(path).and_then(|_| retry(|| is_left_behind(path))).map(drop)
 }
 
@@ -83,7 +83,7 @@ fn retry<T>(attempt: impl Fn() -> Result<T, SocketFileError>) -> Result<T, Socke
 
 impl SocketFile {
     /// Listens on a path, replacing what a dead node left there.
-    pub fn claim(config: &UnixSocketConfig) -> Result<SocketFile, SocketFileError> {
+    pub(crate) fn claim(config: &UnixSocketConfig) -> Result<SocketFile, SocketFileError> {
         retry(|| SocketFile::try_claim(config))
     }
 
@@ -101,7 +101,7 @@ impl SocketFile {
     }
 
     /// The same socket for one shard more.
-    pub fn share(&self) -> io::Result<UnixListener> {
+    pub(crate) fn share(&self) -> io::Result<UnixListener> {
         self.listener.try_clone()
     }
 }

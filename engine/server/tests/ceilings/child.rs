@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use crate::node::{ACCESS_KEY, BUCKET, SECRET_KEY};
 
 /// A running `nilas-server`.
-pub struct ChildNode {
+pub(crate) struct ChildNode {
     child: Child,
     directory: TempDir,
     /// Where it serves.
@@ -20,7 +20,7 @@ pub struct ChildNode {
 
 impl ChildNode {
     /// Starts one with two shards and these flags.
-    pub fn start(flags: &[&str]) -> ChildNode {
+    pub(crate) fn start(flags: &[&str]) -> ChildNode {
         let directory = tempfile::tempdir().expect("a directory for the test");
         std::fs::create_dir(directory.path().join(BUCKET)).expect("a bucket");
         let access_key = format!("--credentials.access_key={ACCESS_KEY}");
@@ -47,14 +47,14 @@ impl ChildNode {
     }
 
     /// Writes an object behind its back.
-    pub fn place(&self, key: &str, bytes: &[u8]) {
+    pub(crate) fn place(&self, key: &str, bytes: &[u8]) {
         let path = self.directory.path().join(BUCKET).join(key);
         std::fs::create_dir_all(path.parent().expect("below the bucket")).expect("folders");
         std::fs::write(path, bytes).expect("a file");
     }
 
     /// What it has in memory, in bytes.
-    pub fn resident_bytes(&self) -> u64 {
+    pub(crate) fn resident_bytes(&self) -> u64 {
         let path = format!("/proc/{}/status", self.child.id());
         let status = std::fs::read_to_string(path).expect("it runs");
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a line");
@@ -63,7 +63,7 @@ impl ChildNode {
     }
 
     /// The sum of a metric's samples whose series contains `label`.
-    pub fn metric(&self, name: &str, label: &str) -> f64 {
+    pub(crate) fn metric(&self, name: &str, label: &str) -> f64 {
         let page = self.metrics_page();
         let samples = page.lines().filter(|line| line.starts_with(name) && line.contains(label));
         let values = samples.filter_map(|line| line.rsplit_once(' '));
@@ -73,7 +73,7 @@ impl ChildNode {
     }
 
     /// Each resource in bytes or number with what is used of it and its ceiling.
-    pub fn metrics_page(&self) -> String {
+    pub(crate) fn metrics_page(&self) -> String {
         let mut stream = TcpStream::connect(self.admin).expect("the port is open");
         write!(stream, "GET /metrics HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
             .expect("it is read");

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// One answer's behaviour.
 #[derive(Clone, Debug, Default)]
-pub struct Behaviour {
+pub(crate) struct Behaviour {
     /// Waited before the head.
     pub delay: Duration,
     /// An error instead of an answer, and what it says about coming back.
@@ -21,7 +21,7 @@ pub struct Behaviour {
 
 /// How a body ends badly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub(crate) enum Ending {
     /// The connection is closed.
     Cut,
     /// It is reset.
@@ -32,7 +32,7 @@ pub enum Ending {
 
 /// What a head says that is not so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lie {
+pub(crate) enum Lie {
     /// One byte more than comes.
     LengthTooLong,
     /// One byte fewer than comes.
@@ -51,42 +51,42 @@ pub enum Lie {
 
 impl Behaviour {
     /// As an S3 should.
-    pub fn well() -> Behaviour {
+    pub(crate) fn well() -> Behaviour {
         Behaviour::default()
     }
 
     /// A late head.
-    pub fn late(delay: Duration) -> Behaviour {
+    pub(crate) fn late(delay: Duration) -> Behaviour {
         Behaviour { delay, ..Behaviour::default() }
     }
 
     /// An error.
-    pub fn error(status: u16) -> Behaviour {
+    pub(crate) fn error(status: u16) -> Behaviour {
         Behaviour { error: Some((status, None)), ..Behaviour::default() }
     }
 
     /// An error that says when to come back.
-    pub fn error_for(status: u16, retry_after: &'static str) -> Behaviour {
+    pub(crate) fn error_for(status: u16, retry_after: &'static str) -> Behaviour {
         Behaviour { error: Some((status, Some(retry_after))), ..Behaviour::default() }
     }
 
     /// What some say to a request on a connection that was idle for too long.
-    pub fn stale(status: u16) -> Behaviour {
+    pub(crate) fn stale(status: u16) -> Behaviour {
         Behaviour { closes: true, ..Behaviour::error(status) }
     }
 
     /// A reset before any answer.
-    pub fn reset() -> Behaviour {
+    pub(crate) fn reset() -> Behaviour {
         Behaviour { resets_at_once: true, ..Behaviour::default() }
     }
 
     /// A body that ends badly.
-    pub fn ends(after_bytes: u64, ending: Ending) -> Behaviour {
+    pub(crate) fn ends(after_bytes: u64, ending: Ending) -> Behaviour {
         Behaviour { ending: Some((after_bytes, ending)), ..Behaviour::default() }
     }
 
     /// A head that lies.
-    pub fn lies(lie: Lie) -> Behaviour {
+    pub(crate) fn lies(lie: Lie) -> Behaviour {
         Behaviour { lie: Some(lie), ..Behaviour::default() }
     }
 }

@@ -18,7 +18,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// One request, as the script sees it.
 #[derive(Clone, Debug)]
-pub struct Asked {
+pub(crate) struct Asked {
     /// Its number among the object's, from 0.
     pub number: u64,
     /// Its number on its connection, from 0.
@@ -52,14 +52,14 @@ struct Shared {
 }
 
 /// A running origin; stopped when dropped.
-pub struct FaultyOrigin {
+pub(crate) struct FaultyOrigin {
     address: SocketAddr,
     shared: Arc<Shared>,
 }
 
 impl FaultyOrigin {
     /// One that behaves well, on a port of its own.
-    pub fn start() -> FaultyOrigin {
+    pub(crate) fn start() -> FaultyOrigin {
         // With an address of its own, no other test's server can take its port while it is down.
         static STARTED: AtomicU64 = AtomicU64::new(0);
         let [.., high, low] = STARTED.fetch_add(1, Ordering::Relaxed).to_be_bytes();
@@ -91,28 +91,28 @@ impl FaultyOrigin {
     }
 
     /// Where it listens.
-    pub fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
     /// Places an object; its ETag is new.
-    pub fn place(&self, key: &str, bytes: impl Into<Arc<Vec<u8>>>) {
+    pub(crate) fn place(&self, key: &str, bytes: impl Into<Arc<Vec<u8>>>) {
         self.shared.place(&super::target(key), bytes);
     }
 
     /// Misbehaves from now on as `script` says; requests are numbered anew.
-    pub fn script(&self, script: impl Fn(&Asked) -> Behaviour + Send + Sync + 'static) {
+    pub(crate) fn script(&self, script: impl Fn(&Asked) -> Behaviour + Send + Sync + 'static) {
         lock(&self.shared.asked).clear();
         *lock(&self.shared.script) = Arc::new(script);
     }
 
     /// Behaves well from now on.
-    pub fn behave(&self) {
+    pub(crate) fn behave(&self) {
         self.script(|_| Behaviour::well());
     }
 
     /// Replaces an object when it is asked for the first time with a number of at least this.
-    pub fn replace_at(&self, number: u64, key: &str, bytes: Vec<u8>) {
+    pub(crate) fn replace_at(&self, number: u64, key: &str, bytes: Vec<u8>) {
         let (shared, path) = (Arc::downgrade(&self.shared), super::target(key));
         let is_done = AtomicBool::new(false);
         self.script(move |asked| {
@@ -124,23 +124,23 @@ impl FaultyOrigin {
     }
 
     /// What was asked since the last script.
-    pub fn asked(&self) -> Vec<Asked> {
+    pub(crate) fn asked(&self) -> Vec<Asked> {
         lock(&self.shared.asked).clone()
     }
 
     /// Bytes of bodies sent so far.
-    pub fn body_bytes(&self) -> u64 {
+    pub(crate) fn body_bytes(&self) -> u64 {
         self.shared.body_bytes.load(Ordering::SeqCst)
     }
 
     /// Refuses connections and ends those open, until [`FaultyOrigin::come_back`].
-    pub fn go_down(&self) {
+    pub(crate) fn go_down(&self) {
         self.shared.is_stopped.store(true, Ordering::SeqCst);
         super::time::eventually("the origin is down", || TcpStream::connect(self.address).is_err());
     }
 
     /// Listens again, where it did.
-    pub fn come_back(&mut self) {
+    pub(crate) fn come_back(&mut self) {
         self.listen();
     }
 }

@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::client::Answer;
 
 /// A state of the object: its bytes, or that there is none.
-pub type State = Option<Vec<u8>>;
+pub(crate) type State = Option<Vec<u8>>;
 
 /// Every state, in order.
 #[derive(Default)]
-pub struct History {
+pub(crate) struct History {
     states: Mutex<Vec<State>>,
     /// States whose change was begun.
     begun: AtomicUsize,
@@ -22,13 +22,13 @@ pub struct History {
 
 /// What was so when a read began.
 #[derive(Clone, Copy)]
-pub struct Asked {
+pub(crate) struct Asked {
     oldest: usize,
 }
 
 impl History {
     /// An object that is not there.
-    pub fn new() -> History {
+    pub(crate) fn new() -> History {
         let history = History::default();
         history.begin(None);
         history.finish();
@@ -36,25 +36,25 @@ impl History {
     }
 
     /// A change begins.
-    pub fn begin(&self, state: State) {
+    pub(crate) fn begin(&self, state: State) {
         let mut states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
         states.push(state);
         self.begun.store(states.len(), Ordering::SeqCst);
     }
 
     /// The change that was begun last was answered: nobody may see an older state who asks from now on.
-    pub fn finish(&self) {
+    pub(crate) fn finish(&self) {
         self.done.store(self.begun.load(Ordering::SeqCst), Ordering::SeqCst);
     }
 
     /// A read begins.
-    pub fn asks(&self) -> Asked {
+    pub(crate) fn asks(&self) -> Asked {
         Asked { oldest: self.done.load(Ordering::SeqCst) - 1 }
     }
 
     /// Judges an answer to a whole read or to one of this range; panics where it is of no state that
     /// it may be of.
-    pub fn judge(&self, asked: Asked, answer: &Answer, range: Option<(usize, usize)>) {
+    pub(crate) fn judge(&self, asked: Asked, answer: &Answer, range: Option<(usize, usize)>) {
         let states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
         let possible = &states[asked.oldest..];
         let is_possible = possible.iter().any(|state| fits(state.as_deref(), answer, range));

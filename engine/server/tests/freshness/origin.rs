@@ -10,11 +10,11 @@ use std::time::Duration;
 use super::time::pause;
 
 /// The request id of every answer.
-pub const ORIGIN_ID: &str = "THE-ORIGINS-OWN";
+pub(crate) const ORIGIN_ID: &str = "THE-ORIGINS-OWN";
 
 /// What becomes of one write.
 #[derive(Clone, Copy, Debug)]
-pub enum Fate {
+pub(crate) enum Fate {
     /// It happens, and is answered.
     Happens,
     /// The connection is closed without an answer; the write happens so much later.
@@ -33,7 +33,7 @@ pub enum Fate {
 
 /// What is said of the version that an upload has made.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Naming {
+pub(crate) enum Naming {
     /// Nothing.
     #[default]
     Silent,
@@ -55,7 +55,7 @@ impl Naming {
 
 /// One request.
 #[derive(Clone, Debug)]
-pub struct Asked {
+pub(crate) struct Asked {
     /// Its method.
     pub method: String,
     /// Path and query.
@@ -68,7 +68,7 @@ pub struct Asked {
 
 impl Asked {
     /// A header's value.
-    pub fn header(&self, name: &str) -> Option<&str> {
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 }
@@ -92,7 +92,7 @@ struct State {
 
 /// A running origin; it ends with its process.
 #[derive(Clone)]
-pub struct WritableOrigin {
+pub(crate) struct WritableOrigin {
     address: SocketAddr,
     state: Arc<Mutex<State>>,
     /// Delayed writes wait for this lock.
@@ -101,7 +101,7 @@ pub struct WritableOrigin {
 
 impl WritableOrigin {
     /// Starts one on a port of its own.
-    pub fn start() -> WritableOrigin {
+    pub(crate) fn start() -> WritableOrigin {
         let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
         let address = listener.local_addr().expect("it is bound");
         let origin = WritableOrigin { address, state: Arc::default(), gate: Arc::default() };
@@ -116,7 +116,7 @@ impl WritableOrigin {
     }
 
     /// Where it listens.
-    pub fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
@@ -125,7 +125,7 @@ impl WritableOrigin {
     }
 
     /// Writes an object behind everybody's back.
-    pub fn place(&self, path: &str, bytes: &[u8]) -> String {
+    pub(crate) fn place(&self, path: &str, bytes: &[u8]) -> String {
         let mut state = self.state();
         state.writes += 1;
         let etag = format!("\"version-{}\"", state.writes);
@@ -134,22 +134,22 @@ impl WritableOrigin {
     }
 
     /// What an object is now.
-    pub fn truth(&self, path: &str) -> Option<Arc<Vec<u8>>> {
+    pub(crate) fn truth(&self, path: &str) -> Option<Arc<Vec<u8>>> {
         self.state().objects.get(path).map(|(_, bytes)| Arc::clone(bytes))
     }
 
     /// What becomes of the next write.
-    pub fn next_write(&self, fate: Fate) {
+    pub(crate) fn next_write(&self, fate: Fate) {
         self.state().next_fates.insert(0, fate);
     }
 
     /// Whether each fate that was set has met its write.
-    pub fn has_used_all_fates(&self) -> bool {
+    pub(crate) fn has_used_all_fates(&self) -> bool {
         self.state().next_fates.is_empty()
     }
 
     /// Keeps delayed writes from happening until the guard is dropped.
-    pub fn block_delayed_writes(&self) -> MutexGuard<'_, ()> {
+    pub(crate) fn block_delayed_writes(&self) -> MutexGuard<'_, ()> {
         self.gate.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -159,13 +159,13 @@ impl WritableOrigin {
     }
 
     /// Refuses every read from now on, or none.
-    pub fn refuse_reads(&self, status: Option<u16>) {
+    pub(crate) fn refuse_reads(&self, status: Option<u16>) {
         self.state().refuses_reads_with = status;
     }
 
     /// Refuses every read that is signed with this access key (with none, where it is empty), or
     /// does so no more.
-    pub fn refuse_key(&self, access_key: &str, refuses: bool) {
+    pub(crate) fn refuse_key(&self, access_key: &str, refuses: bool) {
         let mut state = self.state();
         state.refused_keys.retain(|refused| refused != access_key);
         if refuses {
@@ -174,7 +174,7 @@ impl WritableOrigin {
     }
 
     /// From now on, rejects the requests for which `rejection` gives a status and an S3 code.
-    pub fn reject_if(
+    pub(crate) fn reject_if(
         &self,
         rejection: impl Fn(&Asked) -> Option<(u16, &'static str)> + Send + 'static,
     ) {
@@ -182,33 +182,33 @@ impl WritableOrigin {
     }
 
     /// Answers every write with this body, and this `Location`.
-    pub fn answer_writes_with(&self, body: &str, location: Option<&str>) {
+    pub(crate) fn answer_writes_with(&self, body: &str, location: Option<&str>) {
         self.state().written = (body.to_owned(), location.map(str::to_owned));
     }
 
     /// Leaves these headers out of its answers from now on.
-    pub fn leave_out(&self, names: &[&'static str]) {
+    pub(crate) fn leave_out(&self, names: &[&'static str]) {
         self.state().leaves_out = names.to_vec();
     }
 
     /// What was asked so far.
-    pub fn asked(&self) -> Vec<Asked> {
+    pub(crate) fn asked(&self) -> Vec<Asked> {
         self.state().asked.clone()
     }
 
     /// Reads of a path so far.
-    pub fn reads(&self, path: &str) -> usize {
+    pub(crate) fn reads(&self, path: &str) -> usize {
         self.requests("GET", path) + self.requests("HEAD", path)
     }
 
     /// Requests for a path so far.
-    pub fn requests(&self, method: &str, path: &str) -> usize {
+    pub(crate) fn requests(&self, method: &str, path: &str) -> usize {
         let is_one = |asked: &&Asked| asked.target == path && asked.method == method;
         self.state().asked.iter().filter(is_one).count()
     }
 
     /// Names the version that a write has made from now on, as S3 does, or in other words.
-    pub fn name_versions(&self, how: Naming) {
+    pub(crate) fn name_versions(&self, how: Naming) {
         self.state().names_versions = how;
     }
 
@@ -346,7 +346,7 @@ impl WritableOrigin {
 }
 
 /// Whose signature a request bears; empty where it bears none.
-pub fn signer(asked: &Asked) -> &str {
+pub(crate) fn signer(asked: &Asked) -> &str {
     let proof = asked.header("authorization").unwrap_or_default();
     match proof.strip_prefix("AWS ").map(|rest| rest.split(':').next()) {
         Some(old_style) => old_style.unwrap_or_default(),

@@ -31,12 +31,12 @@ use nilas_shards::{
 };
 use tempfile::TempDir;
 
-pub const BUCKET: &str = "lake";
+pub(crate) const BUCKET: &str = "lake";
 const ORIGIN: [u8; 16] = [7; 16];
 const SHARDS: u16 = 2;
 
 /// What shards leave behind.
-pub struct Disk {
+pub(crate) struct Disk {
     body: Body,
     layout: RefCell<Layout>,
 }
@@ -51,7 +51,7 @@ enum Body {
 
 impl Disk {
     /// One with so many MiB for the mappings of each shard.
-    pub fn new(area_mib: u64) -> Disk {
+    pub(crate) fn new(area_mib: u64) -> Disk {
         let body = Body::Real(tempfile::tempdir().expect("a folder"));
         let disk = Disk { body, layout: layout(area_mib, 3) };
         let file = std::fs::File::create(disk.path()).expect("a file");
@@ -60,14 +60,14 @@ impl Disk {
     }
 
     /// The same in a world of its own.
-    pub fn simulated(area_mib: u64, seed: u64) -> Disk {
+    pub(crate) fn simulated(area_mib: u64, seed: u64) -> Disk {
         let (layout, world) = (layout(area_mib, 3), SimulatedWorld::new(seed));
         let file = world.create_file(layout.borrow().superblock.device_bytes);
         Disk { body: Body::Simulated(Rc::new(world), file), layout }
     }
 
     /// Blank disks in one world.
-    pub fn several<const COUNT: usize>(seed: u64) -> [Disk; COUNT] {
+    pub(crate) fn several<const COUNT: usize>(seed: u64) -> [Disk; COUNT] {
         let world = Rc::new(SimulatedWorld::new(seed));
         std::array::from_fn(|number| {
             let layout = layout(1, number as u8);
@@ -76,13 +76,13 @@ impl Disk {
         })
     }
 
-    pub fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         let Body::Real(folder) = &self.body else { panic!("a simulated disk has no path") };
         folder.path().join("device")
     }
 
     /// The world that it is in, and its file there.
-    pub fn world(&self) -> (&SimulatedWorld, &File) {
+    pub(crate) fn world(&self) -> (&SimulatedWorld, &File) {
         let Body::Simulated(world, file) = &self.body else { panic!("it is a real disk") };
         (world, file)
     }
@@ -96,14 +96,14 @@ impl Disk {
     }
 
     /// Starts shards on it.
-    pub fn start(&self) -> Bench {
+    pub(crate) fn start(&self) -> Bench {
         Start::default().on(self)
     }
 }
 
 /// How shards are started.
 #[derive(Clone, Copy)]
-pub struct Start {
+pub(crate) struct Start {
     pub origin: [u8; 16],
     pub flags: &'static [&'static str],
     pub is_read_only: bool,
@@ -117,11 +117,11 @@ impl Default for Start {
 }
 
 impl Start {
-    pub fn on(self, disk: &Disk) -> Bench {
+    pub(crate) fn on(self, disk: &Disk) -> Bench {
         self.on_all(&[disk])
     }
 
-    pub fn on_all(self, disks: &[&Disk]) -> Bench {
+    pub(crate) fn on_all(self, disks: &[&Disk]) -> Bench {
         let (shards, memory) = (self.shards.to_string(), format!("{}MiB", 8 * self.shards));
         let flags =
             ["--shards", &shards, "--cache.data_bytes", &memory, "--cache.metadata_bytes", &memory];
@@ -172,7 +172,7 @@ impl Start {
 
 /// Prepares simulated disks for so many shards as a start does, but cuts the power after `steps` steps of the world at the
 /// latest. Returns whether it had finished.
-pub fn try_reshard(disks: &[&Disk], shards: u16, steps: u64) -> bool {
+pub(crate) fn try_reshard(disks: &[&Disk], shards: u16, steps: u64) -> bool {
     if disks.iter().all(|disk| disk.layout.borrow().serves(shards)) {
         return true;
     }
@@ -218,7 +218,7 @@ fn real(plan: &Plan) -> Reactor {
 }
 
 /// Running shards. Dropped, they end at once, without a word to the disk.
-pub struct Bench {
+pub(crate) struct Bench {
     pub shards: Vec<Rc<Shard>>,
     world: Option<Rc<SimulatedWorld>>,
 }
@@ -235,21 +235,21 @@ impl Drop for Bench {
 }
 
 /// What never changes, by its name.
-pub fn key(number: usize) -> String {
+pub(crate) fn key(number: usize) -> String {
     format!("t/metadata/{number}.avro")
 }
 
-pub fn name(key: &str) -> NameRef<'_> {
+pub(crate) fn name(key: &str) -> NameRef<'_> {
     NameRef { bucket: BUCKET, key }
 }
 
-pub fn write_to(id: u64, key: &str) -> Write<'_> {
+pub(crate) fn write_to(id: u64, key: &str) -> Write<'_> {
     Write { id: WriteId(id), touched: Touched::Key(name(key)) }
 }
 
 impl Bench {
     /// Turns all shards until a future of the first one's has ended.
-    pub fn run<T: 'static>(&self, future: impl Future<Output = T> + 'static) -> T {
+    pub(crate) fn run<T: 'static>(&self, future: impl Future<Output = T> + 'static) -> T {
         let output = Rc::new(RefCell::new(None));
         let told = Rc::clone(&output);
         self.shards[0].spawn_caller(async move { *told.borrow_mut() = Some(future.await) });
@@ -274,14 +274,14 @@ impl Bench {
     }
 
     /// Waits until everything is known that the disk tells, and installed; says what it was worth.
-    pub fn recover(&self) -> Vec<Recovered> {
+    pub(crate) fn recover(&self) -> Vec<Recovered> {
         let persists: Vec<&Persist> = self.shards.iter().map(|shard| persist(shard)).collect();
         self.turn_until(|| persists.iter().all(|it| it.is_taken_back()).then_some(()));
         persists.iter().filter_map(|persist| persist.recovered.get()).collect()
     }
 
     /// A clean stop.
-    pub fn stop(self) {
+    pub(crate) fn stop(self) {
         for shard in &self.shards {
             let flushing = Rc::clone(shard);
             self.run(async move { flush(&flushing).await });
@@ -289,23 +289,23 @@ impl Bench {
     }
 
     /// A sudden end, some time after everything that was appended has been written.
-    pub fn write_then_end(self) {
+    pub(crate) fn write_then_end(self) {
         let reactor = self.shards[0].reactor.clone();
         self.run(async move { reactor.sleep(std::time::Duration::from_millis(300)).await });
     }
 
-    pub fn home(&self, key: &str) -> &Rc<Shard> {
+    pub(crate) fn home(&self, key: &str) -> &Rc<Shard> {
         let geometry = &self.shards[0].geometry;
         &self.shards[geometry.home(geometry.home_hash(name(key))).index()]
     }
 
     /// The home learns a version of an object, as it is told by the origin now.
-    pub fn learn(&self, key: &str, version: u64) -> Arc<Mapping> {
+    pub(crate) fn learn(&self, key: &str, version: u64) -> Arc<Mapping> {
         self.learn_as(key, version, StoreClass::Metadata)
     }
 
     /// The same of an object of this class, none of whose end is known to be planning metadata.
-    pub fn learn_as(&self, key: &str, version: u64, class: StoreClass) -> Arc<Mapping> {
+    pub(crate) fn learn_as(&self, key: &str, version: u64, class: StoreClass) -> Arc<Mapping> {
         let home = self.home(key);
         let hash = home.geometry.home_hash(name(key));
         let moment = home.moment(name(key), hash);
@@ -329,12 +329,12 @@ impl Bench {
     }
 
     /// What a reader is told without asking the origin.
-    pub fn find(&self, key: &str) -> Option<Arc<Mapping>> {
+    pub(crate) fn find(&self, key: &str) -> Option<Arc<Mapping>> {
         self.find_tailed(key, None)
     }
 
     /// The same of the node's own read, which says from where on the object is planning metadata.
-    pub fn find_tailed(&self, key: &str, tail_start: Option<u64>) -> Option<Arc<Mapping>> {
+    pub(crate) fn find_tailed(&self, key: &str, tail_start: Option<u64>) -> Option<Arc<Mapping>> {
         let want = OpenWant {
             body: false,
             range: RangeForm::Absent,
@@ -346,61 +346,61 @@ impl Bench {
         open::find(self.home(key), name(key), &want, &Signer::Node).map(|found| found.mapping)
     }
 
-    pub fn is_held(&self, key: &str) -> bool {
+    pub(crate) fn is_held(&self, key: &str) -> bool {
         let home = self.home(key);
         home.is_held(name(key), home.geometry.home_hash(name(key)))
     }
 
-    pub fn begin(&self, write: Write<'static>) -> Result<(), NotDurable> {
+    pub(crate) fn begin(&self, write: Write<'static>) -> Result<(), NotDurable> {
         let shard = Rc::clone(&self.shards[0]);
         self.run(async move { invalidate::begin(&shard, &write).await.map(|_| ()) })
     }
 
-    pub fn begin_key(&self, id: u64, key: &str) -> Result<(), NotDurable> {
+    pub(crate) fn begin_key(&self, id: u64, key: &str) -> Result<(), NotDurable> {
         let (shard, key) = (Rc::clone(&self.shards[0]), key.to_owned());
         self.run(async move { invalidate::begin(&shard, &write_to(id, &key)).await.map(|_| ()) })
     }
 
-    pub fn announce_key(&self, id: u64, key: &str, stage: Stage) {
+    pub(crate) fn announce_key(&self, id: u64, key: &str, stage: Stage) {
         let (shard, key) = (Rc::clone(&self.shards[0]), key.to_owned());
         self.run(async move { invalidate::announce(&shard, &write_to(id, &key), stage).await });
     }
 
     /// A whole write of known outcome.
-    pub fn write_key(&self, id: u64, key: &str) {
+    pub(crate) fn write_key(&self, id: u64, key: &str) {
         self.begin_key(id, key).expect("the disk is sound");
         self.announce_key(id, key, Stage::Settled);
     }
 
-    pub fn purge(&self, scope: PurgeScope) -> Result<(), NotDurable> {
+    pub(crate) fn purge(&self, scope: PurgeScope) -> Result<(), NotDurable> {
         let (shard, what) =
             (Rc::clone(&self.shards[0]), Purge { bucket: BUCKET.to_owned(), scope });
         self.run(async move { purge::purge(&shard, &what).await })
     }
 
     /// Makes a checkpoint on every shard whose disk can be written.
-    pub fn checkpoint(&self) {
+    pub(crate) fn checkpoint(&self) {
         for shard in &self.shards {
             let shard = Rc::clone(shard);
             self.run(async move { checkpoint_of(&shard).await });
         }
     }
 
-    pub fn journal(&self, shard: usize) -> &Mirror {
+    pub(crate) fn journal(&self, shard: usize) -> &Mirror {
         persist(&self.shards[shard]).journal()
     }
 
-    pub fn usage(&self, shard: usize) -> JournalUsage {
+    pub(crate) fn usage(&self, shard: usize) -> JournalUsage {
         self.journal(shard).usages().next().expect("there is a disk")
     }
 }
 
-pub async fn checkpoint_of(shard: &Rc<Shard>) {
+pub(crate) async fn checkpoint_of(shard: &Rc<Shard>) {
     let persist = persist(shard);
     let made = checkpoint::checkpoint(shard, persist, persist.journal()).await;
     assert!(made.is_ok() || persist.journal().has_failed());
 }
 
-pub fn persist(shard: &Shard) -> &Persist {
+pub(crate) fn persist(shard: &Shard) -> &Persist {
     shard.home.persist.as_ref().expect("it was given a place")
 }

@@ -24,7 +24,7 @@ const READER: &str = "[[credentials]]\naccess_key = \"reader\"\nsecret_key = \"s
                       mode = \"read_only\"\n";
 
 /// A node with an audit file.
-pub struct Audited {
+pub(crate) struct Audited {
     /// The node.
     pub node: TestNode,
     path: PathBuf,
@@ -37,7 +37,7 @@ fn audited(ring: RingBody) -> Audited {
 
 impl Audited {
     /// Starts one with these further flags.
-    pub fn start(ring: RingBody, further: &[&str]) -> Audited {
+    pub(crate) fn start(ring: RingBody, further: &[&str]) -> Audited {
         let folder = tempfile::tempdir().expect("a folder");
         let (path, credentials) =
             (folder.path().join("audit.log"), folder.path().join("credentials"));
@@ -53,7 +53,7 @@ impl Audited {
     }
 
     /// The records, once there are so many of them.
-    pub fn records(&self, count: usize) -> Vec<Value> {
+    pub(crate) fn records(&self, count: usize) -> Vec<Value> {
         let read = || std::fs::read_to_string(&self.path).unwrap_or_default();
         eventually("so many records", || read().lines().count() >= count);
         let text = read();

@@ -99,7 +99,7 @@ fn checksums_after_a_range_cost_one_head(ring: RingBody) {
     complete_a_mapping(&TestNode::start(ring, &["--cache.mutable_ttl", "1h"]));
 }
 
-pub fn complete_a_mapping(node: &TestNode) {
+pub(crate) fn complete_a_mapping(node: &TestNode) {
     let bytes = noise(1, 300_000);
     let sum = checksum(Algorithm::Crc64Nvme, &bytes).base64();
     let target = format!("/{BUCKET}/object");
@@ -242,7 +242,7 @@ fn headers_and_metadata_come_back_as_they_were_written(ring: RingBody) {
     keep_headers(&TestNode::start(ring, &["--cache.mutable_ttl", "1h"]));
 }
 
-pub fn keep_headers(node: &TestNode) {
+pub(crate) fn keep_headers(node: &TestNode) {
     let target = format!("/{BUCKET}/object");
     let headers = [
         ("Content-Type", "application/x-test; charset=utf-8"),
@@ -277,7 +277,7 @@ fn odd_ranges_are_answered_as_the_origin_answers_them(ring: RingBody) {
     ask_for_odd_ranges(&TestNode::start(ring, &["--cache.mutable_ttl", "1h"]));
 }
 
-pub fn ask_for_odd_ranges(node: &TestNode) {
+pub(crate) fn ask_for_odd_ranges(node: &TestNode) {
     node.place("object", b"0123456789");
     node.place("empty", b"");
     let mut client = node.client();

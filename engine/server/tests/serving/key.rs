@@ -77,7 +77,7 @@ fn any_key_is_written_read_listed_and_deleted(ring: RingBody) {
     use_any_key(&TestNode::start(ring, &[]));
 }
 
-pub fn use_any_key(node: &TestNode) {
+pub(crate) fn use_any_key(node: &TestNode) {
     let mut client = node.client();
     for (number, key) in keys().iter().enumerate() {
         let (target, bytes) = (target_of(key), noise(number as u64, 100 + number));
@@ -141,7 +141,7 @@ fn keys_that_look_alike_are_different_objects(ring: RingBody) {
     use_keys_that_look_alike(&TestNode::start(ring, &[]));
 }
 
-pub fn use_keys_that_look_alike(node: &TestNode) {
+pub(crate) fn use_keys_that_look_alike(node: &TestNode) {
     let mut client = node.client();
     let alike = [
         "a/b", "a//b", "/a/b", "a/b/", "a/./b", "a/x/../b", "a%2Fb", "A/b", "a/b ", "a+b", "a b",

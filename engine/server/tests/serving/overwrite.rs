@@ -114,7 +114,7 @@ fn reads_that_race_with_writes_never_mix_and_never_go_back(ring: RingBody) {
     }
 }
 
-pub fn race_with_writes(node: &TestNode) {
+pub(crate) fn race_with_writes(node: &TestNode) {
     race(node, true, |bytes| {
         let put = node.client().request("PUT", &format!("/{BUCKET}/object"), &[], bytes);
         assert_eq!(put.status, 200, "{}", put.text());

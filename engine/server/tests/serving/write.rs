@@ -54,7 +54,7 @@ fn a_checksum_in_the_head_is_compared_with_the_body(ring: RingBody) {
     compare_checksums(&TestNode::start(ring, &["--cache.mutable_ttl", "1h"]));
 }
 
-pub fn compare_checksums(node: &TestNode) {
+pub(crate) fn compare_checksums(node: &TestNode) {
     let target = format!("/{BUCKET}/object");
     let (old, bytes) = (noise(1, 90_000), noise(2, 120_000));
     assert_eq!(node.client().request("PUT", &target, &[], &old).status, 200);
@@ -81,7 +81,7 @@ fn a_condition_that_fails_changes_nothing(ring: RingBody) {
     write_conditionally(&TestNode::start(ring, &["--cache.mutable_ttl", "1h"]));
 }
 
-pub fn write_conditionally(node: &TestNode) {
+pub(crate) fn write_conditionally(node: &TestNode) {
     let target = format!("/{BUCKET}/object");
     let mut client = node.client();
     let create = [("If-None-Match", "*")];
@@ -108,7 +108,7 @@ fn an_early_refusal_of_the_origin_reaches_a_client_that_still_sends(ring: RingBo
     be_refused_early(&TestNode::start(ring, &[]));
 }
 
-pub fn be_refused_early(node: &TestNode) {
+pub(crate) fn be_refused_early(node: &TestNode) {
     let bytes = noise(1, 700_000);
     for round in 0..30 {
         let mut client = node.client();
@@ -138,7 +138,7 @@ fn parts_become_one_object(ring: RingBody) {
     upload_in_parts(&TestNode::start(ring, &["--cache.mutable_ttl", "1h"]));
 }
 
-pub fn upload_in_parts(node: &TestNode) {
+pub(crate) fn upload_in_parts(node: &TestNode) {
     let target = format!("/{BUCKET}/object");
     let mut client = node.client();
     assert_eq!(client.request("PUT", &target, &[], b"old").status, 200);
@@ -177,7 +177,7 @@ fn a_copy_is_read_as_what_it_copies(ring: RingBody) {
     copy_an_object(&TestNode::start(ring, &["--cache.mutable_ttl", "1h"]));
 }
 
-pub fn copy_an_object(node: &TestNode) {
+pub(crate) fn copy_an_object(node: &TestNode) {
     let mut client = node.client();
     let bytes = noise(1, 100_000);
     let (source, copy) = (format!("/{BUCKET}/a%20%2B%252B%C3%BC"), format!("/{BUCKET}/copy"));
@@ -196,7 +196,7 @@ fn deleted_objects_are_gone_for_every_reader(ring: RingBody) {
     delete_objects(&TestNode::start(ring, &["--cache.mutable_ttl", "1h"]));
 }
 
-pub fn delete_objects(node: &TestNode) {
+pub(crate) fn delete_objects(node: &TestNode) {
     let mut client = node.client();
     let keys = ["a", "b/c", "metadata/v1.metadata.json", "d&e"];
     let targets =

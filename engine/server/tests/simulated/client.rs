@@ -8,7 +8,7 @@ use nilas_net::tls::{RECORD_BYTES_MAX, Session};
 use nilas_shards::{Reactor, Socket};
 
 /// One connection.
-pub struct SimulatedClient {
+pub(crate) struct SimulatedClient {
     reactor: Reactor,
     socket: Socket,
     host: String,
@@ -18,7 +18,7 @@ pub struct SimulatedClient {
 }
 
 /// One answer.
-pub struct Answer {
+pub(crate) struct Answer {
     /// Its status.
     pub status: u16,
     /// Its body.
@@ -27,7 +27,7 @@ pub struct Answer {
 
 impl SimulatedClient {
     /// Connects.
-    pub async fn connect(
+    pub(crate) async fn connect(
         reactor: &Reactor,
         address: SocketAddr,
         keys: (&'static str, &'static str),
@@ -38,7 +38,7 @@ impl SimulatedClient {
     }
 
     /// Does a handshake, whose last message travels with the first request.
-    pub async fn start_tls(&mut self, session: Session) {
+    pub(crate) async fn start_tls(&mut self, session: Session) {
         self.tls = Some(session);
         while self.tls.as_ref().is_some_and(Session::is_handshaking) {
             self.send(b"").await;
@@ -58,7 +58,7 @@ impl SimulatedClient {
     }
 
     /// Sends a signed request and reads its answer.
-    pub async fn request(
+    pub(crate) async fn request(
         &mut self,
         method: &str,
         path: &str,

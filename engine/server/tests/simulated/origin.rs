@@ -22,7 +22,7 @@ const DELAY_MS_MAX: u64 = 60;
 const PIECE_BYTES_MAX: u64 = 96 << 10;
 
 /// Objects, and what was asked of them.
-pub struct SimulatedOrigin {
+pub(crate) struct SimulatedOrigin {
     reactor: Reactor,
     objects: RefCell<BTreeMap<String, Object>>,
     writes: RefCell<u64>,
@@ -41,7 +41,7 @@ struct Object {
 
 impl SimulatedOrigin {
     /// An origin without objects.
-    pub fn new(reactor: &Reactor, seed: u64) -> Rc<SimulatedOrigin> {
+    pub(crate) fn new(reactor: &Reactor, seed: u64) -> Rc<SimulatedOrigin> {
         Rc::new(SimulatedOrigin {
             reactor: reactor.clone(),
             objects: RefCell::default(),
@@ -53,7 +53,7 @@ impl SimulatedOrigin {
     }
 
     /// Writes an object behind everybody's back.
-    pub fn write(&self, path: &str, bytes: Bytes) {
+    pub(crate) fn write(&self, path: &str, bytes: Bytes) {
         let number = *self.writes.borrow() + 1;
         *self.writes.borrow_mut() = number;
         let object = Object { bytes, etag: format!("\"version-{number}\"") };
@@ -61,7 +61,7 @@ impl SimulatedOrigin {
     }
 
     /// Answers the queue until nobody asks any more.
-    pub async fn serve(self: Rc<Self>, mut queue: OriginQueue) {
+    pub(crate) async fn serve(self: Rc<Self>, mut queue: OriginQueue) {
         while let Some((request, replier)) = queue.next().await {
             let origin = Rc::clone(&self);
             self.reactor.spawn(async move {

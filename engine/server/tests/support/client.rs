@@ -13,7 +13,7 @@ use super::wording::Wording;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// One connection.
-pub struct TestClient {
+pub(crate) struct TestClient {
     stream: TcpStream,
     host: String,
     ahead: Vec<u8>,
@@ -21,7 +21,7 @@ pub struct TestClient {
 
 /// One answer.
 #[derive(Debug)]
-pub struct Answer {
+pub(crate) struct Answer {
     /// Its status.
     pub status: u16,
     /// Names in lower case, and values.
@@ -32,26 +32,26 @@ pub struct Answer {
 
 impl Answer {
     /// A header's value.
-    pub fn header(&self, name: &str) -> Option<&str> {
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
     /// The S3 code of an error.
-    pub fn code(&self) -> String {
+    pub(crate) fn code(&self) -> String {
         let text = self.text();
         let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));
         code.map_or_else(String::new, |(code, _)| code.to_owned())
     }
 
     /// The body as text.
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 }
 
 impl TestClient {
     /// Connects.
-    pub fn connect(address: SocketAddr) -> TestClient {
+    pub(crate) fn connect(address: SocketAddr) -> TestClient {
         let stream = TcpStream::connect(address).expect("the node listens");
         stream.set_nodelay(true).expect("a TCP socket");
         TestClient::on(stream, &address.to_string())
@@ -59,7 +59,7 @@ impl TestClient {
 
     /// Connects to a Unix socket, and asks for this host.
     #[allow(dead_code, reason = "one suite has Unix sockets")]
-    pub fn connect_unix(path: &Path, host: &str) -> TestClient {
+    pub(crate) fn connect_unix(path: &Path, host: &str) -> TestClient {
         let stream = UnixStream::connect(path).expect("the node listens");
         // Nothing here asks which streams they are.
         TestClient::on(TcpStream::from(OwnedFd::from(stream)), host)
@@ -71,7 +71,7 @@ impl TestClient {
     }
 
     /// Sends a signed request and reads its answer.
-    pub fn request(
+    pub(crate) fn request(
         &mut self,
         method: &str,
         target: &str,
@@ -85,12 +85,12 @@ impl TestClient {
     }
 
     /// GET.
-    pub fn get(&mut self, target: &str, headers: &[(&str, &str)]) -> Answer {
+    pub(crate) fn get(&mut self, target: &str, headers: &[(&str, &str)]) -> Answer {
         self.request("GET", target, headers, b"")
     }
 
     /// The head of a signed request with an unsigned payload.
-    pub fn signed_head(
+    pub(crate) fn signed_head(
         &self,
         method: &str,
         target: &str,
@@ -105,29 +105,29 @@ impl TestClient {
     }
 
     /// A request to this node, to be worded further.
-    pub fn wording(&self, method: &str, target: &str) -> Wording {
+    pub(crate) fn wording(&self, method: &str, target: &str) -> Wording {
         Wording::new(method, target, &self.host)
     }
 
     /// Sends a head and a body, and reads the answer.
-    pub fn send(&mut self, wording: &Wording, body: &[u8]) -> Answer {
+    pub(crate) fn send(&mut self, wording: &Wording, body: &[u8]) -> Answer {
         self.write(&wording.head());
         self.write(body);
         self.answer(wording.method == "HEAD")
     }
 
     /// Sends bytes as they are.
-    pub fn write(&mut self, bytes: &[u8]) {
+    pub(crate) fn write(&mut self, bytes: &[u8]) {
         self.stream.write_all(bytes).expect("the node reads");
     }
 
     /// Sends bytes as far as the node takes them; says whether it took all.
-    pub fn try_write(&mut self, bytes: &[u8]) -> bool {
+    pub(crate) fn try_write(&mut self, bytes: &[u8]) -> bool {
         self.stream.write_all(bytes).is_ok()
     }
 
     /// Sends until the node takes nothing for so long; says how many bytes it took.
-    pub fn write_until_blocked(&mut self, bytes: &[u8], patience: Duration) -> usize {
+    pub(crate) fn write_until_blocked(&mut self, bytes: &[u8], patience: Duration) -> usize {
         self.stream.set_write_timeout(Some(patience)).expect("a time-out");
         let mut sent = 0;
         while sent < bytes.len() {
@@ -141,12 +141,12 @@ impl TestClient {
     }
 
     /// Says that nothing more will be sent.
-    pub fn end_sending(&self) {
+    pub(crate) fn end_sending(&self) {
         self.stream.shutdown(Shutdown::Write).expect("an open connection");
     }
 
     /// Whether nothing comes for so long, and the connection stays open.
-    pub fn is_silent_for(&mut self, duration: Duration) -> bool {
+    pub(crate) fn is_silent_for(&mut self, duration: Duration) -> bool {
         if !self.ahead.is_empty() {
             return false;
         }
@@ -157,18 +157,18 @@ impl TestClient {
     }
 
     /// Reads whatever comes until the node closes.
-    pub fn read_to_end(&mut self) -> Vec<u8> {
+    pub(crate) fn read_to_end(&mut self) -> Vec<u8> {
         while self.receive() {}
         std::mem::take(&mut self.ahead)
     }
 
     /// Reads so many bytes of whatever comes.
-    pub fn read_some(&mut self, count: usize) -> Vec<u8> {
+    pub(crate) fn read_some(&mut self, count: usize) -> Vec<u8> {
         self.take(count)
     }
 
     /// Reads one answer.
-    pub fn answer(&mut self, is_head: bool) -> Answer {
+    pub(crate) fn answer(&mut self, is_head: bool) -> Answer {
         let mut answer = self.answer_head();
         if is_head || matches!(answer.status, 100 | 204 | 304) {
             return answer;
@@ -189,7 +189,7 @@ impl TestClient {
     }
 
     /// Reads the answer to a GET that may be cut; `None` where it was.
-    pub fn answer_unless_cut(&mut self) -> Option<Answer> {
+    pub(crate) fn answer_unless_cut(&mut self) -> Option<Answer> {
         let mut answer = self.answer_head();
         let length = answer.header("content-length").expect("a length").parse().expect("a number");
         while self.ahead.len() < length {
@@ -202,12 +202,12 @@ impl TestClient {
     }
 
     /// Whether the node has closed the connection, with nothing more to read.
-    pub fn is_closed(&mut self) -> bool {
+    pub(crate) fn is_closed(&mut self) -> bool {
         self.ahead.is_empty() && !self.receive()
     }
 
     /// Reads a response up to its body.
-    pub fn answer_head(&mut self) -> Answer {
+    pub(crate) fn answer_head(&mut self) -> Answer {
         let end = loop {
             if let Some(at) = self.ahead.windows(4).position(|bytes| bytes == b"\r\n\r\n") {
                 break at + 4;

@@ -11,7 +11,7 @@ const AMZ_DATE: &str = "20260101T000000Z";
 
 /// A form.
 #[derive(Clone)]
-pub struct Form {
+pub(crate) struct Form {
     /// Whose.
     pub access_key: String,
     /// Its secret.
@@ -34,7 +34,7 @@ pub struct Form {
 
 impl Form {
     /// A form that writes `bytes` of file to a key of the bucket `lake`.
-    pub fn new((access_key, secret): (&str, &str), key: &str, file: &[u8]) -> Form {
+    pub(crate) fn new((access_key, secret): (&str, &str), key: &str, file: &[u8]) -> Form {
         let credential = form_credential(access_key, AMZ_DATE, "us-east-1");
         let form = Form {
             access_key: access_key.to_owned(),
@@ -57,41 +57,41 @@ impl Form {
 
     /// With a field that a condition covers.
     #[must_use]
-    pub fn field(self, name: &str, value: &str) -> Form {
+    pub(crate) fn field(self, name: &str, value: &str) -> Form {
         let condition = serde_json::json!({ name: value }).to_string();
         self.uncovered(name, value).condition(&condition)
     }
 
     /// With a field that none covers.
     #[must_use]
-    pub fn uncovered(mut self, name: &str, value: &str) -> Form {
+    pub(crate) fn uncovered(mut self, name: &str, value: &str) -> Form {
         self.fields.push((name.to_owned(), value.to_owned()));
         self
     }
 
     /// With a condition more.
     #[must_use]
-    pub fn condition(mut self, json: &str) -> Form {
+    pub(crate) fn condition(mut self, json: &str) -> Form {
         self.conditions.push(json.to_owned());
         self
     }
 
     /// With another policy, in JSON or not.
     #[must_use]
-    pub fn policy(mut self, text: &str) -> Form {
+    pub(crate) fn policy(mut self, text: &str) -> Form {
         self.policy = Some(text.to_owned());
         self
     }
 
     /// Without a field.
     #[must_use]
-    pub fn without(mut self, name: &str) -> Form {
+    pub(crate) fn without(mut self, name: &str) -> Form {
         self.fields.retain(|(known, _)| known != name);
         self
     }
 
     /// The body as it is sent, and where its file begins in it.
-    pub fn body(&self) -> Vec<u8> {
+    pub(crate) fn body(&self) -> Vec<u8> {
         let conditions = self.conditions.join(", ");
         let made =
             format!("{{\"expiration\": \"{}\", \"conditions\": [{conditions}]}}", self.expiration);
@@ -114,12 +114,12 @@ impl Form {
     }
 
     /// Posts it.
-    pub fn post(&self, client: &mut TestClient) -> Answer {
+    pub(crate) fn post(&self, client: &mut TestClient) -> Answer {
         post(client, &self.body())
     }
 
     /// Posts it in HTTP chunks, its length unsaid.
-    pub fn post_in_chunks(&self, client: &mut TestClient) -> Answer {
+    pub(crate) fn post_in_chunks(&self, client: &mut TestClient) -> Answer {
         let mut sent = head("Transfer-Encoding: chunked");
         for chunk in self.body().chunks(10_000) {
             sent.extend_from_slice(format!("{:x}\r\n", chunk.len()).as_bytes());
@@ -133,7 +133,7 @@ impl Form {
 }
 
 /// Posts a body to `lake`.
-pub fn post(client: &mut TestClient, body: &[u8]) -> Answer {
+pub(crate) fn post(client: &mut TestClient, body: &[u8]) -> Answer {
     client.write(&head(&format!("Content-Length: {}", body.len())));
     // A refusal may come before all was sent.
     client.try_write(body);

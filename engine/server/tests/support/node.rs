@@ -12,19 +12,19 @@ use tempfile::TempDir;
 use super::client::TestClient;
 
 /// The access key of every test node.
-pub const ACCESS_KEY: &str = "AKNILASTEST";
+pub(crate) const ACCESS_KEY: &str = "AKNILASTEST";
 /// Its secret.
-pub const SECRET_KEY: &str = "test-secret-of-the-tests";
+pub(crate) const SECRET_KEY: &str = "test-secret-of-the-tests";
 /// A bucket that is there.
-pub const BUCKET: &str = "lake";
+pub(crate) const BUCKET: &str = "lake";
 
 /// The target of a key in it.
-pub fn target(key: &str) -> String {
+pub(crate) fn target(key: &str) -> String {
     format!("/{BUCKET}/{key}")
 }
 
 /// A running node.
-pub struct TestNode {
+pub(crate) struct TestNode {
     node: Option<Node>,
     directory: TempDir,
     /// What it has for an origin, where that is no directory.
@@ -33,7 +33,7 @@ pub struct TestNode {
 
 impl TestNode {
     /// Starts one with two shards on this body, with these further flags.
-    pub fn start(ring: RingBody, flags: &[&str]) -> TestNode {
+    pub(crate) fn start(ring: RingBody, flags: &[&str]) -> TestNode {
         let directory = tempfile::tempdir().expect("a directory for the test");
         std::fs::create_dir(directory.path().join(BUCKET)).expect("a bucket");
         let node = start_on(directory.path(), ring, flags);
@@ -42,7 +42,7 @@ impl TestNode {
     }
 
     /// Starts one before an origin that is asked as any S3 is, unsigned, with these further flags.
-    pub fn start_before(origin: SocketAddr, ring: RingBody, flags: &[&str]) -> TestNode {
+    pub(crate) fn start_before(origin: SocketAddr, ring: RingBody, flags: &[&str]) -> TestNode {
         let endpoint = format!("http://{origin}");
         let before = ["--origin.kind", "s3", "--origin.endpoint", &endpoint];
         let unsigned = ["--origin.credentials", "anonymous"];
@@ -50,7 +50,7 @@ impl TestNode {
     }
 
     /// The same, asked with this key and its secret.
-    pub fn start_before_as(
+    pub(crate) fn start_before_as(
         origin: SocketAddr,
         (access_key, secret_key): (&str, &str),
         ring: RingBody,
@@ -64,7 +64,7 @@ impl TestNode {
     }
 
     /// Starts one whose origin is another node, asked as any S3 is, and a directory behind that.
-    pub fn start_on_s3(ring: RingBody, flags: &[&str]) -> TestNode {
+    pub(crate) fn start_on_s3(ring: RingBody, flags: &[&str]) -> TestNode {
         let behind = TestNode::start(ring, &["--cache.mutable_ttl", "0s"]);
         let key = (ACCESS_KEY, SECRET_KEY);
         let mut node = TestNode::start_before_as(behind.endpoint(), key, ring, flags);
@@ -73,22 +73,22 @@ impl TestNode {
     }
 
     /// A new connection to it.
-    pub fn client(&self) -> TestClient {
+    pub(crate) fn client(&self) -> TestClient {
         TestClient::connect(self.endpoint())
     }
 
     /// Where it listens.
-    pub fn endpoint(&self) -> SocketAddr {
+    pub(crate) fn endpoint(&self) -> SocketAddr {
         self.node().endpoint()
     }
 
     /// The node that it has for an origin.
-    pub fn behind(&self) -> &TestNode {
+    pub(crate) fn behind(&self) -> &TestNode {
         self.behind.as_ref().expect("one that was started on an S3")
     }
 
     /// The origin's directory, whose folders are the buckets.
-    pub fn directory(&self) -> &Path {
+    pub(crate) fn directory(&self) -> &Path {
         match &self.behind {
             Some(behind) => behind.directory(),
             None => self.directory.path(),
@@ -96,22 +96,22 @@ impl TestNode {
     }
 
     /// The bucket's directory: what is changed there is changed behind the node's back.
-    pub fn bucket_directory(&self) -> std::path::PathBuf {
+    pub(crate) fn bucket_directory(&self) -> std::path::PathBuf {
         self.directory().join(BUCKET)
     }
 
     /// Requests that the origin has answered so far, of all kinds.
-    pub fn origin_requests(&self) -> u64 {
+    pub(crate) fn origin_requests(&self) -> u64 {
         self.origin_counts().requests()
     }
 
     /// What has been asked of the origin so far.
-    pub fn origin_counts(&self) -> OriginSnapshot {
+    pub(crate) fn origin_counts(&self) -> OriginSnapshot {
         self.node().origin().counters().expect("the node's origin is observed").snapshot()
     }
 
     /// Connections that are open, as the node counts them.
-    pub fn open_connections(&self) -> u64 {
+    pub(crate) fn open_connections(&self) -> u64 {
         let shards = self.node().metrics().shards();
         let closed: u64 = shards.iter().map(|cells| cells.connections_closed.get()).sum();
         let opened: u64 = shards.iter().map(|cells| cells.connections_opened.get()).sum();
@@ -119,7 +119,7 @@ impl TestNode {
     }
 
     /// Writes an object behind the node's back.
-    pub fn place(&self, key: &str, bytes: &[u8]) {
+    pub(crate) fn place(&self, key: &str, bytes: &[u8]) {
         let path = self.bucket_directory().join(key);
         std::fs::create_dir_all(path.parent().expect("below the bucket")).expect("folders");
         let beside = self.directory().join("placed");
@@ -128,7 +128,7 @@ impl TestNode {
     }
 
     /// The node itself.
-    pub fn node(&self) -> &Node {
+    pub(crate) fn node(&self) -> &Node {
         self.node.as_ref().expect("running until dropped")
     }
 }

@@ -16,7 +16,7 @@ macro_rules! on_both_bodies {
 pub(crate) use on_both_bodies;
 
 /// Bytes that no other seed gives.
-pub fn noise(seed: u64, length: usize) -> Vec<u8> {
+pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
     let mut rng = nilas_base::Rng::from_seed(seed);
     let mut bytes = Vec::with_capacity(length + 8);
     while bytes.len() < length {

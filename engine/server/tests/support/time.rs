@@ -7,14 +7,14 @@ use std::time::Duration;
 const LOOKS_MAX: usize = 1500;
 
 /// Lets time pass.
-pub fn pause(duration: Duration) {
+pub(crate) fn pause(duration: Duration) {
     let (_sender, receiver) = mpsc::channel::<()>();
     // Nobody sends: the time-out is what is waited for.
     let _ = receiver.recv_timeout(duration);
 }
 
 /// Waits until `look` sees it; panics, naming `what`, after fifteen seconds.
-pub fn eventually(what: &str, mut look: impl FnMut() -> bool) {
+pub(crate) fn eventually(what: &str, mut look: impl FnMut() -> bool) {
     for _ in 0..LOOKS_MAX {
         if look() {
             return;

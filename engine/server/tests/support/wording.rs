@@ -8,7 +8,7 @@ use super::node::{ACCESS_KEY, SECRET_KEY};
 
 /// What is signed and sent.
 #[derive(Clone)]
-pub struct Wording {
+pub(crate) struct Wording {
     /// Method.
     pub method: String,
     /// Path and query.
@@ -35,7 +35,7 @@ pub struct Wording {
 
 impl Wording {
     /// A right one, with an unsigned payload.
-    pub fn new(method: &str, target: &str, host: &str) -> Wording {
+    pub(crate) fn new(method: &str, target: &str, host: &str) -> Wording {
         Wording {
             method: method.to_owned(),
             target: target.to_owned(),
@@ -53,38 +53,38 @@ impl Wording {
 
     /// With a header more.
     #[must_use]
-    pub fn header(mut self, name: &str, value: &str) -> Wording {
+    pub(crate) fn header(mut self, name: &str, value: &str) -> Wording {
         self.headers.push((name.to_owned(), value.to_owned()));
         self
     }
 
     /// With these headers more.
     #[must_use]
-    pub fn headers(self, headers: &[(&str, &str)]) -> Wording {
+    pub(crate) fn headers(self, headers: &[(&str, &str)]) -> Wording {
         headers.iter().fold(self, |wording, (name, value)| wording.header(name, value))
     }
 
     /// With this payload.
     #[must_use]
-    pub fn payload(mut self, payload: PayloadHash) -> Wording {
+    pub(crate) fn payload(mut self, payload: PayloadHash) -> Wording {
         self.payload = payload;
         self
     }
 
     /// With this version.
     #[must_use]
-    pub fn version(mut self, version: &'static str) -> Wording {
+    pub(crate) fn version(mut self, version: &'static str) -> Wording {
         self.version = version;
         self
     }
 
     /// The head as it is sent.
-    pub fn head(&self) -> Vec<u8> {
+    pub(crate) fn head(&self) -> Vec<u8> {
         self.head_and_chain().0
     }
 
     /// The head, and what signs the chunks of its body.
-    pub fn head_and_chain(&self) -> (Vec<u8>, ChunkChain) {
+    pub(crate) fn head_and_chain(&self) -> (Vec<u8>, ChunkChain) {
         let (path_raw, query_raw) = self.target.split_once('?').unwrap_or((&self.target, ""));
         let identity = SigningIdentity {
             access_key: &self.access_key,

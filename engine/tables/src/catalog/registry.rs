@@ -22,7 +22,7 @@ use super::status::{CatalogSnapshot, CatalogStatus};
 use super::watcher::{Watcher, WatcherParts};
 
 /// The capacity of the event queue. It is small because each event may hold a table's whole metadata.
-pub const EVENTS_WAITING_MAX: usize = 4;
+pub(crate) const EVENTS_WAITING_MAX: usize = 4;
 
 /// A shared handle to the watched catalogs. The watchers stop when the last clone is dropped.
 #[derive(Clone, Default)]
@@ -57,7 +57,7 @@ impl Catalogs {
     }
 
     /// Starts the watchers and sends their events to `events`, without recording facts.
-    pub fn start_telling(
+    pub(crate) fn start_telling(
         settings: &[CatalogSettings],
         runtime: &Handle,
         (clock, mut rng): (&Clock, Rng),

@@ -77,7 +77,7 @@ impl CatalogCount {
 }
 
 /// The time and message of the last error.
-pub type LastError = Option<(UnixMillis, String)>;
+pub(crate) type LastError = Option<(UnixMillis, String)>;
 
 /// The status of one table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

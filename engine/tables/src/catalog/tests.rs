@@ -20,6 +20,8 @@ use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
+use super::event::TableSeen;
+use super::registry::EVENTS_WAITING_MAX;
 use super::stub::{ReceivedRequest, Reply, Stub, lake};
 use super::*;
 

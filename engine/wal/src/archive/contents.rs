@@ -65,11 +65,6 @@ impl Contents {
         })
     }
 
-    /// Whether a timeline has any segment.
-    pub fn has_timeline(&self, timeline: u32) -> bool {
-        self.starts(timeline).next().is_some()
-    }
-
     /// Where a timeline begins, if it has a history.
     pub fn fork(&self, timeline: u32) -> Option<Lsn> {
         self.histories.get(&timeline)?.fork()

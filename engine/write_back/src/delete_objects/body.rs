@@ -19,7 +19,7 @@ pub(super) struct Body {
 
 impl Body {
     /// Reads the body to its end. Returns `None` if it is too long.
-    pub async fn read(body: &mut RequestBody) -> Result<Option<Body>, OriginError> {
+    pub(crate) async fn read(body: &mut RequestBody) -> Result<Option<Body>, OriginError> {
         let RequestBody::Stream(stream) = body else { return Ok(Some(Body::default())) };
         if let Some(awaited) = &stream.awaited {
             awaited.notify_one();
@@ -39,7 +39,7 @@ impl Body {
     }
 
     /// The same body again, with its framing and trailer.
-    pub fn replay(&self) -> RequestBody {
+    pub(crate) fn replay(&self) -> RequestBody {
         let Some(framing) = self.framing.clone() else { return RequestBody::Empty };
         let (sender, stream) = BodyStream::channel(Some(self.bytes.len() as u64), framing);
         let trailer = self.trailer.clone().map(BodyPart::Trailer);
@@ -51,7 +51,7 @@ impl Body {
     }
 
     /// Splits the document, which must have `count` `Object` elements.
-    pub fn entries(&self, count: usize) -> Option<Entries<'_>> {
+    pub(crate) fn entries(&self, count: usize) -> Option<Entries<'_>> {
         let root = Element::root(&self.bytes)?;
         let children = root.children()?.into_iter();
         let (objects, others): (Vec<_>, _) = children.partition(|child| child.name() == "Object");
@@ -68,7 +68,11 @@ pub(super) struct Entries<'a> {
 
 impl Entries<'_> {
     /// Gives the request a body with only the objects for which `is_kept` yields true.
-    pub fn send_only(&self, is_kept: impl Iterator<Item = bool>, request: &mut OriginRequest) {
+    pub(crate) fn send_only(
+        &self,
+        is_kept: impl Iterator<Item = bool>,
+        request: &mut OriginRequest,
+    ) {
         let kept =
             self.objects.iter().zip(is_kept).filter_map(|(it, is_kept)| is_kept.then_some(it));
         let content: String = kept.chain(&self.others).map(|element| element.raw).collect();

@@ -31,12 +31,12 @@ pub(crate) enum Start {
 }
 
 impl Start {
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         let (Start::At(name) | Start::After(name)) = self;
         name
     }
 
-    pub fn includes(&self, order: Order, name: &str) -> bool {
+    pub(crate) fn includes(&self, order: Order, name: &str) -> bool {
         match self {
             Start::At(first) => !order.is_after(first, name),
             Start::After(last) => order.is_after(name, last),
@@ -63,16 +63,16 @@ pub(crate) struct Names<T> {
 
 impl<T> Names<T> {
     /// Whether it is known if a name from the query's start on is among them.
-    pub fn covers(&self, order: Order, name: &str) -> bool {
+    pub(crate) fn covers(&self, order: Order, name: &str) -> bool {
         self.ends.get(&order).is_none_or(|end| !order.is_after(name, end))
     }
 
     /// Whether any name of this kind may follow the given one.
-    pub fn may_follow(&self, order: Order, name: &str) -> bool {
+    pub(crate) fn may_follow(&self, order: Order, name: &str) -> bool {
         !self.is_complete(order) || self.names.keys().any(|it| order.is_after(it, name))
     }
 
-    pub fn is_complete(&self, order: Order) -> bool {
+    pub(crate) fn is_complete(&self, order: Order) -> bool {
         !self.ends.contains_key(&order)
     }
 
@@ -120,20 +120,20 @@ impl<T> Names<T> {
 
 impl Dirty {
     /// Adds the reply of another partition.
-    pub fn add(&mut self, other: Dirty) {
+    pub(crate) fn add(&mut self, other: Dirty) {
         self.objects.add(other.objects);
         self.tombstones.add(other.tombstones);
     }
 
     /// Drops the names that are not wanted, and those beyond what all partitions have covered.
-    pub fn trim(&mut self, query: &DirtyQuery) {
+    pub(crate) fn trim(&mut self, query: &DirtyQuery) {
         self.objects.trim(query);
         self.tombstones.trim(query);
     }
 
     /// Combines replies to a smaller count than the query's. Also returns the partitions that have stopped too early.
     /// Their replies are left out, and they must be asked for the full count.
-    pub fn combine<P>(replies: Vec<(P, Dirty)>, query: &DirtyQuery) -> (Dirty, Vec<P>) {
+    pub(crate) fn combine<P>(replies: Vec<(P, Dirty)>, query: &DirtyQuery) -> (Dirty, Vec<P>) {
         let mut needed = Dirty::default();
         for (_, reply) in &replies {
             needed.objects.names.extend(reply.objects.names.keys().map(|it| (it.clone(), None)));
@@ -188,7 +188,7 @@ impl PartialOrd for Indexed {
 
 impl Index {
     /// Records whether a key has a tombstone or an object, or with `None` that it is clean.
-    pub fn set(&mut self, name: Name, has_tombstone: Option<bool>) {
+    pub(crate) fn set(&mut self, name: Name, has_tombstone: Option<bool>) {
         let name = Rc::new(name);
         for (order, is_tombstone) in Order::ALL.into_iter().flat_map(|it| [(it, false), (it, true)])
         {
@@ -202,7 +202,7 @@ impl Index {
     }
 
     /// Answers a query. `listed` describes a dirty object.
-    pub fn find(
+    pub(crate) fn find(
         &self,
         bucket: &str,
         query: &DirtyQuery,

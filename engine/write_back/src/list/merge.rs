@@ -46,7 +46,7 @@ impl Window {
 
     /// Where the origin starts. SeaweedFS skips the directory `a/` after the marker `a`, and some origins
     /// repeat a common prefix. So the marker lies just before a key, or behind a whole common prefix.
-    pub fn origin_marker(&self) -> String {
+    pub(crate) fn origin_marker(&self) -> String {
         if self.prefix.starts_with(&self.after) {
             return String::new();
         }
@@ -72,7 +72,7 @@ pub(super) struct Entry {
 
 impl Entry {
     /// A dirty object, or with `None` a common prefix that has one.
-    pub fn dirty(name: &str, object: &Option<Listed>) -> Entry {
+    pub(crate) fn dirty(name: &str, object: &Option<Listed>) -> Entry {
         let (name, object) = (name.to_owned(), object.clone());
         Entry { name, is_prefix: object.is_none(), xml: None, object }
     }
@@ -87,7 +87,7 @@ pub(super) struct Page {
 
 impl Page {
     /// Drops the entries that do not follow `after` in any order.
-    pub fn drop_up_to(&mut self, after: &str) {
+    pub(crate) fn drop_up_to(&mut self, after: &str) {
         self.entries.retain(|entry| Order::ALL.iter().any(|it| it.is_after(&entry.name, after)));
     }
 
@@ -98,7 +98,7 @@ impl Page {
             && objects.is_sorted_by(|left, right| order.is_after(&right.name, &left.name))
     }
 
-    pub fn last(&self, order: Order) -> Option<&str> {
+    pub(crate) fn last(&self, order: Order) -> Option<&str> {
         let names = self.entries.iter().map(|entry| entry.name.as_str());
         names.max_by(|left, right| order.compare(left, right))
     }
@@ -114,7 +114,7 @@ pub(super) enum Stop {
 }
 
 impl Stop {
-    pub fn failed(result: OriginResult) -> Stop {
+    pub(crate) fn failed(result: OriginResult) -> Stop {
         Stop::Failed(Box::new(result))
     }
 }

@@ -15,16 +15,16 @@ pub(crate) enum Order {
 }
 
 impl Order {
-    pub const ALL: [Order; 2] = [Order::Bytes, Order::Segments];
+    pub(crate) const ALL: [Order; 2] = [Order::Bytes, Order::Segments];
 
-    pub fn compare(self, left: &str, right: &str) -> Ordering {
+    pub(crate) fn compare(self, left: &str, right: &str) -> Ordering {
         match self {
             Order::Bytes => left.cmp(right),
             Order::Segments => left.split('/').cmp(right.split('/')),
         }
     }
 
-    pub fn is_after(self, name: &str, other: &str) -> bool {
+    pub(crate) fn is_after(self, name: &str, other: &str) -> bool {
         self.compare(name, other).is_gt()
     }
 }

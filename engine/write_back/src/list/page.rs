@@ -71,7 +71,12 @@ pub(super) fn is_odd(name: &str) -> bool {
 impl Envelope {
     /// Whether the response would be complete and exact. Odd names cannot be matched in unencoded XML, and only the
     /// origin knows owners.
-    pub fn can_describe(&self, query: &Query, page: &Page, has_odd_dirty_name: bool) -> bool {
+    pub(crate) fn can_describe(
+        &self,
+        query: &Query,
+        page: &Page,
+        has_odd_dirty_name: bool,
+    ) -> bool {
         let has_exact_names = self.is_encoded || !has_odd_dirty_name;
         let lacks_owner = query.wants_owner
             && self.owner.is_none()
@@ -80,7 +85,12 @@ impl Envelope {
     }
 
     /// The response for a page. `next_token` is used only by ListObjectsV2.
-    pub fn respond(self, query: &Query, page: &Page, next_token: Option<String>) -> OriginAnswer {
+    pub(crate) fn respond(
+        self,
+        query: &Query,
+        page: &Page,
+        next_token: Option<String>,
+    ) -> OriginAnswer {
         let mut xml = self.fields.clone().into_bytes();
         if query.is_v2 {
             if let Some(start) = &query.start {

@@ -29,7 +29,7 @@ pub(super) struct Query {
 
 impl Query {
     /// Returns `None` for a token of the origin's, and for unknown, repeated or invalid parameters.
-    pub fn parse(query_raw: &str) -> Option<Query> {
+    pub(crate) fn parse(query_raw: &str) -> Option<Query> {
         let is_v2 = query::find(query_raw, "list-type").is_some();
         let mut parsed = Query { is_v2, max_keys: KEYS_MAX, ..Query::default() };
         let mut seen = Vec::new();
@@ -65,7 +65,7 @@ impl Query {
     }
 
     /// The query for one page of the origin, in the client's API version and encoding.
-    pub fn for_origin(&self, window: &Window) -> String {
+    pub(crate) fn for_origin(&self, window: &Window) -> String {
         let pairs = [
             ("list-type", if self.is_v2 { "2" } else { "" }),
             ("prefix", &window.prefix),

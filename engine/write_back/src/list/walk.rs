@@ -26,18 +26,18 @@ pub(super) struct Walk {
 }
 
 impl Walk {
-    pub fn new(order: Order, after: &str) -> Walk {
+    pub(crate) fn new(order: Order, after: &str) -> Walk {
         let start = Some(Start::After(after.to_owned()));
         Walk { order, start, entries: Vec::new(), is_truncated: false }
     }
 
     /// Whether the walk has yet to settle a name.
-    pub fn awaits(&self, name: &str) -> bool {
+    pub(crate) fn awaits(&self, name: &str) -> bool {
         self.start.as_ref().is_some_and(|start| start.includes(self.order, name))
     }
 
     /// Settles as many names as the round allows.
-    pub fn advance(&mut self, round: &Round, max_keys: usize) {
+    pub(crate) fn advance(&mut self, round: &Round, max_keys: usize) {
         if self.start.is_none() {
             return;
         }

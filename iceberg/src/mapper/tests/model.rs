@@ -3,6 +3,7 @@
 
 use nilas_base::{ByteRange, HashMap, Rng};
 
+use super::super::packed::Overlap;
 use super::super::*;
 use crate::footer::{Column, Footer, Part, RowGroup, Span};
 

@@ -29,7 +29,7 @@ pub(super) enum Mode {
 }
 
 impl Mode {
-    pub fn of(revision: &Revision) -> Mode {
+    pub(crate) fn of(revision: &Revision) -> Mode {
         match (&revision.record.container, revision.state) {
             (Some(_), State::Active) => Mode::Active,
             (Some(_), State::Paused) => Mode::Paused,
@@ -60,7 +60,7 @@ pub(super) enum Phase {
 
 impl Phase {
     /// Whether it takes requests, or is expected to.
-    pub fn is_active(self) -> bool {
+    pub(crate) fn is_active(self) -> bool {
         self <= Phase::Ready
     }
 }
@@ -93,7 +93,7 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    pub fn enter(&mut self, phase: Phase, now: Instant) {
+    pub(crate) fn enter(&mut self, phase: Phase, now: Instant) {
         (self.phase, self.phase_since) = (phase, now);
     }
 }
@@ -112,7 +112,7 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    pub fn new(revision: &Arc<Revision>) -> Fleet {
+    pub(crate) fn new(revision: &Arc<Revision>) -> Fleet {
         Fleet {
             mode: Mode::of(revision),
             latest: Version::new(revision),
@@ -126,7 +126,7 @@ impl Fleet {
     }
 
     /// Takes the name's latest revision, which may be known already or of another kind.
-    pub fn revise(&mut self, revision: &Arc<Revision>) {
+    pub(crate) fn revise(&mut self, revision: &Arc<Revision>) {
         let was_undeployed = self.mode == Mode::Undeployed;
         self.mode = Mode::of(revision);
         if self.mode == Mode::Undeployed || revision.revision == self.latest.revision.revision {
@@ -153,12 +153,12 @@ impl Fleet {
         }
     }
 
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.mode = Mode::Closing;
     }
 
     /// Sets `wanted`. `requests` is the most that were in flight or waiting at once since the last call.
-    pub fn measure(&mut self, requests: usize, now: Instant) {
+    pub(crate) fn measure(&mut self, requests: usize, now: Instant) {
         if requests > 0 {
             self.used_at = Some(now);
         }
@@ -171,27 +171,27 @@ impl Fleet {
         }
     }
 
-    pub fn replicas_for(&self, requests: usize) -> usize {
+    pub(crate) fn replicas_for(&self, requests: usize) -> usize {
         let settings = settings(&self.latest.revision);
         let count = requests.div_ceil(settings.requests_per_replica as usize);
         count.clamp(1, settings.replicas_max as usize)
     }
 
-    pub fn in_flight(&self) -> usize {
+    pub(crate) fn in_flight(&self) -> usize {
         self.replicas.iter().map(|it| it.in_flight).sum()
     }
 
-    pub fn count(&self, phase: Phase) -> usize {
+    pub(crate) fn count(&self, phase: Phase) -> usize {
         self.replicas.iter().filter(|it| it.phase == phase).count()
     }
 
     /// The replica for the next request.
-    pub fn choose(&mut self) -> Option<&mut Replica> {
+    pub(crate) fn choose(&mut self) -> Option<&mut Replica> {
         self.available().min_by_key(|it| it.in_flight)
     }
 
     /// The replica of a client's session, if it still takes requests.
-    pub fn choose_again(&mut self, id: &str) -> Option<&mut Replica> {
+    pub(crate) fn choose_again(&mut self, id: &str) -> Option<&mut Replica> {
         match self.replicas.iter().position(|it| it.id == id && self.keeps_sessions(it)) {
             Some(index) => self.replicas.get_mut(index),
             None => {
@@ -201,7 +201,7 @@ impl Fleet {
     }
 
     /// Whether a replica drains only because there is less load, and so still serves the clients that are bound to it.
-    pub fn keeps_sessions(&self, replica: &Replica) -> bool {
+    pub(crate) fn keeps_sessions(&self, replica: &Replica) -> bool {
         let is_surplus = replica.phase == Phase::Draining
             && replica.version == self.latest.number
             && self.wanted > 0;
@@ -219,16 +219,16 @@ impl Fleet {
         ready.filter(|it| !it.is_resizing && !it.is_evicted)
     }
 
-    pub fn find(&mut self, number: u64) -> Option<&mut Replica> {
+    pub(crate) fn find(&mut self, number: u64) -> Option<&mut Replica> {
         self.replicas.iter_mut().find(|it| it.number == number)
     }
 
-    pub fn version(&mut self, number: i64) -> Option<&mut Version> {
+    pub(crate) fn version(&mut self, number: i64) -> Option<&mut Version> {
         self.previous.iter_mut().chain([&mut self.latest]).find(|it| it.number == number)
     }
 
     /// Adds a replica of the latest or previous version, and returns its number.
-    pub fn add(&mut self, version: i64, now: Instant) -> u64 {
+    pub(crate) fn add(&mut self, version: i64, now: Instant) -> u64 {
         let revision = Arc::clone(&self.version(version).expect("no other is started").revision);
         assert!(self.replicas.is_empty() || !is_stateful(&revision), "a second stateful instance");
         self.replicas_created += 1;
@@ -253,7 +253,7 @@ impl Fleet {
     }
 
     /// Notes a passed health check. The first one of the latest version makes it take over.
-    pub fn mark_healthy(&mut self, number: u64, now: Instant) {
+    pub(crate) fn mark_healthy(&mut self, number: u64, now: Instant) {
         let Some(replica) = self.find(number) else { return };
         (replica.problem, replica.is_healthy) = (None, true);
         if !matches!(replica.phase, Phase::Starting | Phase::Unhealthy) {
@@ -270,7 +270,7 @@ impl Fleet {
     }
 
     /// Keeps further requests from a replica.
-    pub fn mark_unhealthy(&mut self, number: u64, now: Instant) {
+    pub(crate) fn mark_unhealthy(&mut self, number: u64, now: Instant) {
         let Some(replica) = self.find(number) else { return };
         replica.is_healthy = false;
         if replica.phase == Phase::Ready {
@@ -279,7 +279,7 @@ impl Fleet {
     }
 
     /// Forgets a replica whose processes have ended, with the cause if it failed.
-    pub fn remove(&mut self, number: u64, failure: Option<String>, now: Instant) {
+    pub(crate) fn remove(&mut self, number: u64, failure: Option<String>, now: Instant) {
         let index = self.replicas.iter().position(|it| it.number == number);
         let replica = self.replicas.remove(index.expect("a replica ends once"));
         if let (Some(cause), Some(version)) = (failure, self.version(replica.version)) {

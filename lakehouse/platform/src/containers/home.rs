@@ -46,14 +46,14 @@ pub(super) fn snapshot_label(revision: &Revision, id: &str) -> String {
 }
 
 impl Home {
-    pub fn new(context: &Context, name: &str) -> Home {
+    pub(crate) fn new(context: &Context, name: &str) -> Home {
         let root = context.platform.settings.path.as_ref().expect("workers need platform.path");
         let path = root.join("containers").join(name);
         Home { path: std::path::absolute(&path).unwrap_or(path) }
     }
 
     /// The ID of the replica in the snapshot, if there is one that this revision restores.
-    pub fn suspended_id(&self, revision: &Revision) -> Option<String> {
+    pub(crate) fn suspended_id(&self, revision: &Revision) -> Option<String> {
         if settings(revision).on_idle != OnIdle::Suspend {
             return None;
         }
@@ -62,7 +62,7 @@ impl Home {
     }
 
     /// Removes the snapshot, unless the deployed revision restores it.
-    pub async fn discard_stale_snapshot(&self, deployed: Option<&Revision>) {
+    pub(crate) async fn discard_stale_snapshot(&self, deployed: Option<&Revision>) {
         let is_stale = deployed.and_then(|it| self.suspended_id(it)).is_none();
         if is_stale && nilas_launcher::snapshot_label(&self.path).is_some() {
             let path = self.path.clone();
@@ -75,7 +75,7 @@ impl Home {
     }
 
     /// Fails unless the container belongs to this directory, or to none so far.
-    pub async fn claim(&self, context: &Context, revision: &Revision) -> Result<(), String> {
+    pub(crate) async fn claim(&self, context: &Context, revision: &Revision) -> Result<(), String> {
         let (name, path) = (&revision.name, self.path.display());
         let storage = &context.platform.storage;
         let object = storage.path("_nilas/containers").join(format!("{name}.json"));

@@ -16,7 +16,7 @@ use crate::shared::registry::{Deployed, Revision};
 use crate::shared::runner::{Access, Code, Program};
 
 /// A replica that is ready to start.
-pub struct Launch {
+pub(crate) struct Launch {
     /// It lacks a name, and all that belongs to a stateful instance.
     pub spec: Spec,
     /// For its output. It masks the replica's secrets.
@@ -25,13 +25,13 @@ pub struct Launch {
 }
 
 /// While this exists, the replica can renew its credentials, and its code stays in the cache.
-pub struct Registration {
+pub(crate) struct Registration {
     _holder: Arc<Holder>,
     _code: Option<Code>,
 }
 
 /// With the `instance` of a snapshot, the credentials in that snapshot can be renewed again. An error is also logged.
-pub async fn prepare(
+pub(crate) async fn prepare(
     containers: &Arc<Containers>,
     revision: &Arc<Revision>,
     instance: &str,
@@ -51,8 +51,7 @@ async fn describe(
 ) -> Result<Launch, Failure> {
     let record = &revision.record;
     let container = record.container.as_ref().expect("only containers have replicas");
-    let mut spec = Spec::default();
-    spec.pod = pods::options(record, log.warner());
+    let mut spec = Spec { pod: pods::options(record, log.warner()), ..Spec::default() };
     spec.image.clone_from(&container.image);
     let code = match container.image {
         Some(_) => None,

@@ -13,7 +13,7 @@ pub(super) struct Counters {
     pub refusals: u64,
 }
 
-pub fn write(containers: &Containers, page: &mut Exposition) {
+pub(crate) fn write(containers: &Containers, page: &mut Exposition) {
     let services = containers.deployed();
     let states = || services.iter().map(|it| (("container", it.name.as_str()), it.state()));
 

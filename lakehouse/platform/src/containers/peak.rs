@@ -13,7 +13,7 @@ pub(super) struct Peak(VecDeque<(Instant, u64)>);
 
 impl Peak {
     /// Adds a sample, and returns the peak.
-    pub fn record(&mut self, now: Instant, value: u64) -> u64 {
+    pub(crate) fn record(&mut self, now: Instant, value: u64) -> u64 {
         self.0.retain(|&(time, earlier)| earlier > value && now - time < WINDOW);
         self.0.push_back((now, value));
         self.0[0].1

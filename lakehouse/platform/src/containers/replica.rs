@@ -92,17 +92,17 @@ pub(super) async fn run(containers: Arc<Containers>, service: Arc<Service>, numb
 
 impl Task {
     /// Reads or changes the replica under the lock.
-    pub fn with<T>(&self, access: impl FnOnce(&mut Replica) -> T) -> T {
+    pub(crate) fn with<T>(&self, access: impl FnOnce(&mut Replica) -> T) -> T {
         let fleet = &mut self.service.state().fleet;
         access(fleet.find(self.number).expect("only its own task removes a replica"))
     }
 
-    pub fn revision(&self) -> Arc<Revision> {
+    pub(crate) fn revision(&self) -> Arc<Revision> {
         self.with(|it| Arc::clone(&it.revision))
     }
 
     /// Waits for a condition, and returns the phase in which it held.
-    pub async fn until(&self, condition: impl Fn(&Replica) -> bool) -> Phase {
+    pub(crate) async fn until(&self, condition: impl Fn(&Replica) -> bool) -> Phase {
         let mut changes = self.service.controlled.subscribe();
         loop {
             if let Some(phase) = self.with(|it| condition(it).then_some(it.phase)) {
@@ -113,7 +113,7 @@ impl Task {
     }
 
     /// Changes the phase, unless the controller has done so first.
-    pub fn advance(&self, from: Phase, to: Phase) {
+    pub(crate) fn advance(&self, from: Phase, to: Phase) {
         self.service.update(|fleet| {
             if let Some(replica) = fleet.find(self.number).filter(|it| it.phase == from) {
                 replica.enter(to, Instant::now());

@@ -23,7 +23,7 @@ const SHARING_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Why a request gets no replica.
 #[derive(Clone, Debug)]
-pub enum Refusal {
+pub(crate) enum Refusal {
     /// No such container is deployed.
     Unknown,
     /// It is paused or overloaded. The message is for the client.
@@ -65,7 +65,7 @@ pub(super) struct State {
 }
 
 impl State {
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
@@ -73,7 +73,7 @@ impl State {
         self.fleet.in_flight() + self.waiting.len()
     }
 
-    pub fn take_demand_max(&mut self) -> usize {
+    pub(crate) fn take_demand_max(&mut self) -> usize {
         let current = self.demand();
         std::mem::replace(&mut self.demand_max, current)
     }
@@ -85,7 +85,7 @@ enum Admission {
 }
 
 impl Service {
-    pub fn new(revision: &Arc<Revision>) -> Service {
+    pub(crate) fn new(revision: &Arc<Revision>) -> Service {
         let state = State {
             fleet: Fleet::new(revision),
             counters: Counters::default(),
@@ -101,17 +101,17 @@ impl Service {
         }
     }
 
-    pub fn state(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Changes the fleet, and has the controller draw the consequences.
-    pub fn update(&self, change: impl FnOnce(&mut Fleet)) {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Fleet)) {
         change(&mut self.state().fleet);
         self.needs_control.notify_one();
     }
 
-    pub async fn acquire(self: &Arc<Self>, session: Option<&str>) -> Result<Lease, Refusal> {
+    pub(crate) async fn acquire(self: &Arc<Self>, session: Option<&str>) -> Result<Lease, Refusal> {
         let result = match self.admit(session) {
             Ok(Admission::Leased(lease)) => Ok(lease),
             Ok(Admission::Waiting(mut ticket)) => {
@@ -179,7 +179,7 @@ impl Service {
     }
 
     /// Gives the waiting requests to ready replicas, or refuses them if none is to be expected.
-    pub fn serve_waiting(self: &Arc<Self>, state: &mut State, now: Instant) {
+    pub(crate) fn serve_waiting(self: &Arc<Self>, state: &mut State, now: Instant) {
         let fleet = &state.fleet;
         let has_prospect = !fleet.latest.is_backing_off(now)
             || fleet.previous.as_ref().is_some_and(|it| !it.is_backing_off(now))
@@ -228,7 +228,7 @@ impl Drop for Ticket {
 }
 
 /// Counts as one request in flight on a replica, until it is dropped.
-pub struct Lease {
+pub(crate) struct Lease {
     service: Arc<Service>,
     replica: u64,
     session: Option<String>,
@@ -238,27 +238,27 @@ pub struct Lease {
 
 impl Lease {
     /// Opens a new connection to the replica.
-    pub async fn connect(&self) -> io::Result<TcpStream> {
+    pub(crate) async fn connect(&self) -> io::Result<TcpStream> {
         self.endpoint.handle.connect(self.endpoint.port).await
     }
 
     /// The replica's idle connections.
-    pub fn pool(&self) -> &Arc<Pool> {
+    pub(crate) fn pool(&self) -> &Arc<Pool> {
         &self.endpoint.pool
     }
 
     /// The replica's ID, if the client is to come back to it.
-    pub fn session(&self) -> Option<&str> {
+    pub(crate) fn session(&self) -> Option<&str> {
         self.session.as_deref()
     }
 
     /// The newest revision that the replica serves.
-    pub fn revision(&self) -> &Revision {
+    pub(crate) fn revision(&self) -> &Revision {
         &self.revision
     }
 
     /// Keeps requests from the replica until it passes a health check.
-    pub fn report_unreachable(&self) {
+    pub(crate) fn report_unreachable(&self) {
         self.service.update(|fleet| fleet.mark_unhealthy(self.replica, Instant::now()));
     }
 }

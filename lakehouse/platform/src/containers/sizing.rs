@@ -36,7 +36,7 @@ pub(super) struct Size {
 
 impl Size {
     /// Waits for room. Also returns the revision that it is for, since a deploy may lower the ceilings meanwhile.
-    pub async fn reserve(task: &Task) -> Result<(Size, Arc<Revision>), String> {
+    pub(crate) async fn reserve(task: &Task) -> Result<(Size, Arc<Revision>), String> {
         let capacity = &task.containers.capacity;
         let (reservation, revision) = loop {
             let revision = task.revision();
@@ -63,7 +63,7 @@ impl Size {
     }
 
     /// Applies new ceilings to a stateful instance, and adjusts its reservation.
-    pub async fn follow_use(&mut self, task: &Task, handle: &Handle) -> Infallible {
+    pub(crate) async fn follow_use(&mut self, task: &Task, handle: &Handle) -> Infallible {
         let interval =
             if self.reservation.is_some() { SAMPLE_INTERVAL } else { POD_SAMPLE_INTERVAL };
         task.until(|it| is_stateful(&it.revision) && it.phase != Phase::Starting).await;
@@ -95,7 +95,7 @@ impl Size {
     }
 
     /// Reserves the recent peak. An instance whose use is unknown reserves its ceilings.
-    pub async fn measure(&mut self, task: &Task, handle: &Handle) {
+    pub(crate) async fn measure(&mut self, task: &Task, handle: &Handle) {
         let used = match handle.usage().await {
             Ok(usage) => Resources::new(usage.memory_bytes, usage.cpu),
             Err(error) if error.kind() == ErrorKind::Unsupported => {
@@ -118,7 +118,7 @@ impl Size {
     }
 
     /// A frozen instance needs only its memory.
-    pub fn release_cpu(&mut self, task: &Task) {
+    pub(crate) fn release_cpu(&mut self, task: &Task) {
         self.set(task, Resources { millicores: 0, ..task.with(|it| it.reserved) });
     }
 

@@ -16,7 +16,7 @@ use crate::shared::caller::Admin;
 use crate::shared::record::OnIdle;
 use crate::shared::registry::Revision;
 
-pub fn routes(containers: &Arc<Containers>) -> Router<Arc<Containers>> {
+pub(crate) fn routes(containers: &Arc<Containers>) -> Router<Arc<Containers>> {
     crate::shared::services::on_leader(
         &containers.context,
         Router::new().route("/v1/containers", get(list)),

@@ -40,7 +40,7 @@ struct Failure {
 }
 
 impl Version {
-    pub fn new(revision: &Arc<Revision>) -> Version {
+    pub(crate) fn new(revision: &Arc<Revision>) -> Version {
         let revision = Arc::clone(revision);
         Version {
             number: revision.revision,
@@ -52,7 +52,7 @@ impl Version {
     }
 
     /// A stateless replica is replaced for new ceilings or a new health check, so that a mistake in them causes no outage.
-    pub fn includes(&self, other: &Revision) -> bool {
+    pub(crate) fn includes(&self, other: &Revision) -> bool {
         let own = &self.revision;
         let is_checked_alike = settings(own).health == settings(other).health
             && settings(own).health_host == settings(other).health_host;
@@ -61,11 +61,11 @@ impl Version {
     }
 
     /// Takes a revision that it includes. A deploy or resume ends the pause after a failure.
-    pub fn adopt(&mut self, revision: &Arc<Revision>) {
+    pub(crate) fn adopt(&mut self, revision: &Arc<Revision>) {
         (self.revision, self.failure) = (Arc::clone(revision), None);
     }
 
-    pub fn mark_healthy(&mut self, now: Instant) {
+    pub(crate) fn mark_healthy(&mut self, now: Instant) {
         self.has_served = true;
         if let Some(failure) = &mut self.failure {
             failure.recovered_at.get_or_insert(now);
@@ -73,16 +73,16 @@ impl Version {
     }
 
     /// The cause of the last failure, unless a replica has become healthy since.
-    pub fn error(&self) -> Option<&str> {
+    pub(crate) fn error(&self) -> Option<&str> {
         self.failure.as_ref().filter(|it| it.recovered_at.is_none()).map(|it| it.cause.as_str())
     }
 
-    pub fn is_backing_off(&self, now: Instant) -> bool {
+    pub(crate) fn is_backing_off(&self, now: Instant) -> bool {
         self.failure.as_ref().is_some_and(|it| now < it.retry_at)
     }
 
     /// Replicas that started together and fail together count once. A first crash is retried at once.
-    pub fn fail(&mut self, replica: &Replica, cause: String, now: Instant) {
+    pub(crate) fn fail(&mut self, replica: &Replica, cause: String, now: Instant) {
         let is_recent = |it: &&Failure| it.recovered_at.is_none_or(|at| now - at < STABLE_AFTER);
         let count = match self.failure.as_ref().filter(is_recent) {
             Some(earlier) if replica.created_at < earlier.at => return,

@@ -14,10 +14,10 @@ use nilas_service::exposition::Exposition;
 use tokio::sync::{Notify, Semaphore};
 
 pub(super) use self::retention::purge;
-pub use self::retention::serve;
+pub(crate) use self::retention::serve;
 use super::archives;
 use super::ledger::{self, Ledger, Position};
-pub use super::recovery::routes;
+pub(crate) use super::recovery::routes;
 use super::server::Server;
 use crate::databases::Databases;
 use crate::shared::error::{ErrorKind, Result};
@@ -34,7 +34,7 @@ const LOOKUPS_AT_ONCE_MAX: usize = 64;
 
 /// What this process knows about the backups of all databases.
 #[derive(Default)]
-pub struct Backups {
+pub(crate) struct Backups {
     /// By the database's ID.
     entries: Mutex<BTreeMap<String, Entry>>,
     changed: Notify,
@@ -116,7 +116,11 @@ impl Drop for InUse {
 }
 
 /// Must be polled while the server has clients.
-pub async fn maintain(databases: &Arc<Databases>, record: &Record, server: &Server) -> Infallible {
+pub(crate) async fn maintain(
+    databases: &Arc<Databases>,
+    record: &Record,
+    server: &Server,
+) -> Infallible {
     let backing_up = async {
         loop {
             let pause = back_up_if_due(databases, record, server).await.unwrap_or_else(|error| {
@@ -164,14 +168,14 @@ fn time_until(time: Timestamp) -> Duration {
 }
 
 /// What the status says about a database's backups.
-pub struct LastBackup {
+pub(crate) struct LastBackup {
     pub time: Option<Timestamp>,
     /// Whether the bucket is known to have none.
     pub is_missing: bool,
 }
 
 /// Looks into the bucket. If that does not respond in time, the result is what the ledger last said.
-pub async fn last_backup(databases: &Databases, record: &Record) -> LastBackup {
+pub(crate) async fn last_backup(databases: &Databases, record: &Record) -> LastBackup {
     static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_AT_ONCE_MAX);
     let id = &record.database().id;
     let looking = async {
@@ -193,12 +197,12 @@ pub async fn last_backup(databases: &Databases, record: &Record) -> LastBackup {
 }
 
 /// The registry lacks a recovery that ended while the platform's Postgres was down.
-pub fn generation(databases: &Databases, database: &Database) -> u64 {
+pub(crate) fn generation(databases: &Databases, database: &Database) -> u64 {
     let ledger = databases.backups.ledger(&database.id);
     ledger.map_or(0, |ledger| ledger.generation).max(database.generation)
 }
 
-pub fn write_metrics(databases: &Databases, page: &mut Exposition) {
+pub(crate) fn write_metrics(databases: &Databases, page: &mut Exposition) {
     let help =
         "How long a database's daily backup has been running or failing. 0 while none is needed.";
     let mut overdue = page.gauge("nilas_platform_database_backup_overdue_seconds", help);

@@ -27,7 +27,7 @@ const ROLES_RETRY: Duration = Duration::from_secs(2);
 /// A client that has just arrived may be waiting for the stop.
 const ROLES_BEFORE_SLEEP_TIME_MAX: Duration = Duration::from_secs(2);
 
-pub struct Lifecycle {
+pub(crate) struct Lifecycle {
     pub databases: Arc<Databases>,
     pub slot: Arc<Slot>,
     pub record: Record,
@@ -35,7 +35,7 @@ pub struct Lifecycle {
 }
 
 impl Lifecycle {
-    pub async fn run(self, source: Source) {
+    pub(crate) async fn run(self, source: Source) {
         let is_new = matches!(source, Source::New);
         let Some(_reservation) = self.start_step(self.reserve()).await else { return };
         let start = Box::pin(Server::start(&self.databases, &self.record, source));

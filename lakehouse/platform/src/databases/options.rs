@@ -26,7 +26,7 @@ const RESERVED_NAMES: [&str; 3] = ["postgres", "template0", "template1"];
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Options {
+pub(crate) struct Options {
     name: String,
     idle: Option<String>,
     retention: Option<String>,
@@ -39,7 +39,7 @@ pub struct Options {
 /// The options that can be changed later. A missing one keeps its value.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Adjustable {
+pub(crate) struct Adjustable {
     idle: Option<String>,
     retention: Option<String>,
     durability: Option<Durability>,
@@ -49,7 +49,7 @@ pub struct Adjustable {
 
 impl Options {
     /// The record has a new ID.
-    pub fn into_record(self) -> Result<Record> {
+    pub(crate) fn into_record(self) -> Result<Record> {
         let Options { name, idle, retention, durability, placement, memory, cpu } = self;
         let mut record = Record::new(name, Kind::Database);
         record.placement = placement.unwrap_or(record.placement);
@@ -67,11 +67,11 @@ impl Options {
 }
 
 impl Adjustable {
-    pub fn sets_durability(&self) -> bool {
+    pub(crate) fn sets_durability(&self) -> bool {
         self.durability.is_some()
     }
 
-    pub fn apply(&self, record: &mut Record) -> Result<()> {
+    pub(crate) fn apply(&self, record: &mut Record) -> Result<()> {
         if let Some(text) = &self.memory {
             let bytes = parse_size(text).filter(|bytes| MEMORY_BYTES.contains(bytes));
             record.memory_bytes =
@@ -101,7 +101,7 @@ impl Adjustable {
 }
 
 /// Checks that this platform can run a new or restored database.
-pub fn check(databases: &Databases, record: &Record) -> Result<()> {
+pub(crate) fn check(databases: &Databases, record: &Record) -> Result<()> {
     let name = record.name.as_str();
     check_name(name).map_err(invalid)?;
     if RESERVED_NAMES.contains(&name) {

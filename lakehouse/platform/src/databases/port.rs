@@ -47,11 +47,11 @@ const TLS_HANDSHAKE: u8 = 0x16;
 const ALPN: &[u8] = b"postgresql";
 
 /// A connection with or without TLS.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// Serves connections, which end when the future is dropped.
-pub async fn accept(databases: &Arc<Databases>, listener: TcpListener) -> Infallible {
+pub(crate) async fn accept(databases: &Arc<Databases>, listener: TcpListener) -> Infallible {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {

@@ -37,7 +37,7 @@ struct Recovery {
     keep_directory: bool,
 }
 
-pub fn routes() -> Router<Arc<Databases>> {
+pub(crate) fn routes() -> Router<Arc<Databases>> {
     Router::new()
         .route("/v1/databases/{name}/backup", post(back_up))
         .route("/v1/databases/{name}/flush", post(flush))

@@ -164,7 +164,7 @@ async fn copy_login(
 }
 
 /// TLS keeps what the socket does not take at once, until it is flushed.
-pub async fn send(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+pub(crate) async fn send(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
     stream.write_all(bytes).await?;
     stream.flush().await
 }

@@ -45,13 +45,13 @@ pub(super) struct Checked {
 }
 
 /// Creates the owner and the database in a new server.
-pub async fn create_database(client: &Client, name: &str) -> Result<()> {
+pub(crate) async fn create_database(client: &Client, name: &str) -> Result<()> {
     execute(client, CREATE_OWNER).await?;
     execute(client, &format!("CREATE DATABASE {} OWNER owner", escape_identifier(name))).await
 }
 
 /// A restored copy still has the name of its source. An owner who has set a limit of no connections cannot undo that.
-pub async fn update_database(client: &Client, record: &Record) -> Result<()> {
+pub(crate) async fn update_database(client: &Client, record: &Record) -> Result<()> {
     let rows = client.query_typed(DATABASE, &[]).await.map_err(failed)?;
     let [row] = rows.as_slice() else {
         let message = format!("its server has {} databases of the role owner, not one", rows.len());
@@ -74,7 +74,7 @@ pub async fn update_database(client: &Client, record: &Record) -> Result<()> {
 }
 
 /// Lets exactly `users` log in, and ends the sessions of the others.
-pub async fn update_logins(
+pub(crate) async fn update_logins(
     client: &Client,
     databases: &Databases,
     record: &Record,

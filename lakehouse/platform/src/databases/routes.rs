@@ -22,7 +22,7 @@ use crate::shared::error::Result;
 use crate::shared::registry::Author;
 use crate::shared::{logins, request};
 
-pub fn routes() -> Router<Arc<Databases>> {
+pub(crate) fn routes() -> Router<Arc<Databases>> {
     Router::new()
         .route("/v1/databases", get(list).post(create))
         .route("/v1/databases/{name}", get(show).delete(delete))

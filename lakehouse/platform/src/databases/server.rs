@@ -20,7 +20,7 @@ use tokio::sync::{Mutex, Semaphore};
 use self::host::Machine;
 use self::instance::Instance;
 pub(super) use self::start::coverage;
-pub use self::start::{CopySource, Source};
+pub(crate) use self::start::{CopySource, Source};
 use super::archives::{self, Location};
 use super::backups::{self, InUse};
 use super::claim::Claim;
@@ -42,7 +42,7 @@ const ARCHIVING_TIME_MAX: Duration = Duration::from_secs(60);
 const ARCHIVING_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Dropping it kills the server.
-pub struct Server {
+pub(crate) struct Server {
     databases: Arc<Databases>,
     record: Record,
     instance: Instance,
@@ -64,7 +64,7 @@ impl Server {
         &self.record
     }
 
-    pub fn generation(&self) -> u64 {
+    pub(crate) fn generation(&self) -> u64 {
         self.claim.generation
     }
 
@@ -78,17 +78,17 @@ impl Server {
     }
 
     /// What its recovery may have lost.
-    pub fn warning(&self) -> Option<&'static str> {
+    pub(crate) fn warning(&self) -> Option<&'static str> {
         self.claim.warning
     }
 
     /// A connection to Postgres's port.
-    pub async fn connect(&self) -> io::Result<TcpStream> {
+    pub(crate) async fn connect(&self) -> io::Result<TcpStream> {
         self.instance.connect().await
     }
 
     /// A session in the database `postgres`, whose commits do not wait for the stream.
-    pub async fn superuser(&self) -> Result<tokio_postgres::Client> {
+    pub(crate) async fn superuser(&self) -> Result<tokio_postgres::Client> {
         self.instance.superuser(nilas_launcher::postgres::USER).await
     }
 
@@ -98,12 +98,12 @@ impl Server {
     }
 
     /// Waits until it is gone, and returns the cause. It is cancel safe.
-    pub async fn exited(&self) -> String {
+    pub(crate) async fn exited(&self) -> String {
         self.instance.exited().await
     }
 
     /// Takes the first backup of a new archive, and enters that into the ledger. The node must be able to connect.
-    pub async fn open(&self) -> Result<()> {
+    pub(crate) async fn open(&self) -> Result<()> {
         if !self.claim.archive.backups.is_empty() {
             return Ok(());
         }
@@ -250,7 +250,7 @@ impl Server {
     }
 
     /// Stops it cleanly if it still runs, and records what the archive has. It is gone afterwards, also after an error.
-    pub async fn stop(&self) -> Result<()> {
+    pub(crate) async fn stop(&self) -> Result<()> {
         let grant = self.grant();
         let stopping = async {
             // This fails on a full disk, where Postgres may still stop cleanly with the credentials that it has.
@@ -287,7 +287,7 @@ impl Server {
 }
 
 /// Deletes the data directories of a database that has been deleted, or was not created. Its backups expire later.
-pub async fn remove(databases: &Arc<Databases>, record: &Record) -> Result<()> {
+pub(crate) async fn remove(databases: &Arc<Databases>, record: &Record) -> Result<()> {
     let _in_use = InUse::new(databases, &record.database().id);
     instance::remove_volume(databases, record).await?;
     let marking = ledger::update(databases, &record.database().id, |ledger| {

@@ -28,7 +28,7 @@ const CLIENTS_MAX: usize = 1000;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Phase {
+pub(crate) enum Phase {
     #[default]
     Asleep,
     Starting,
@@ -37,7 +37,7 @@ pub enum Phase {
 }
 
 #[derive(Default)]
-pub struct State {
+pub(crate) struct State {
     pub phase: Phase,
     /// Present from when Postgres accepts connections until it has stopped.
     pub instance: Option<Arc<Instance>>,
@@ -57,21 +57,21 @@ pub struct State {
 }
 
 /// A started server.
-pub struct Instance {
+pub(crate) struct Instance {
     pub server: Server,
     pub usage: watch::Sender<Usage>,
     pub(super) activity: Activity,
 }
 
 #[derive(Clone, Copy)]
-pub struct Usage {
+pub(crate) struct Usage {
     /// The number of [`Awake`]s.
     pub holders: usize,
     /// The end of the start, or the last request of a session that has ended.
     pub used_at: Instant,
 }
 
-pub struct Slot {
+pub(crate) struct Slot {
     pub state: watch::Sender<State>,
     places: Semaphore,
 }
@@ -84,40 +84,40 @@ impl Default for Slot {
 
 impl Slot {
     /// Counts a client until the result is dropped.
-    pub fn admit(&self) -> Result<SemaphorePermit<'_>> {
+    pub(crate) fn admit(&self) -> Result<SemaphorePermit<'_>> {
         self.places.try_acquire().map_err(|_| {
             let message = format!("the database has {CLIENTS_MAX} clients already; use a pool");
             ErrorKind::QueueFull.error(message)
         })
     }
 
-    pub fn clients(&self) -> usize {
+    pub(crate) fn clients(&self) -> usize {
         CLIENTS_MAX - self.places.available_permits()
     }
 
-    pub fn instance(&self) -> Option<Arc<Instance>> {
+    pub(crate) fn instance(&self) -> Option<Arc<Instance>> {
         self.state.borrow().instance.clone()
     }
 
     /// Like [`Self::instance`], but it waits for a start that is in progress.
-    pub async fn started_instance(&self) -> Option<Arc<Instance>> {
+    pub(crate) async fn started_instance(&self) -> Option<Arc<Instance>> {
         self.until(|state| state.instance.is_some() || state.phase != Phase::Starting).await;
         self.instance()
     }
 
-    pub async fn until(&self, condition: impl FnMut(&State) -> bool) {
+    pub(crate) async fn until(&self, condition: impl FnMut(&State) -> bool) {
         let _ = self.state.subscribe().wait_for(condition).await;
     }
 
     /// Waits until [`Self::wake`] no longer returns that server.
-    pub async fn until_stopping(&self, awake: &Awake) {
+    pub(crate) async fn until_stopping(&self, awake: &Awake) {
         let is_same = |instance: &Arc<Instance>| Arc::ptr_eq(instance, &awake.instance);
         self.until(|it| it.phase != Phase::Running || !it.instance.as_ref().is_some_and(is_same))
             .await;
     }
 
     /// Starts the server if necessary, and waits until it runs and has the role of `user`.
-    pub async fn wake(
+    pub(crate) async fn wake(
         self: &Arc<Self>,
         databases: &Arc<Databases>,
         record: &Record,
@@ -182,7 +182,7 @@ impl Slot {
 
 impl State {
     /// Returns `None` unless the server is running.
-    pub fn keep_awake(&self) -> Option<Awake> {
+    pub(crate) fn keep_awake(&self) -> Option<Awake> {
         let instance = self.instance.clone().filter(|_| self.phase == Phase::Running)?;
         instance.usage.send_modify(|usage| usage.holders += 1);
         Some(Awake { instance, used_at: None })
@@ -195,7 +195,7 @@ impl State {
 }
 
 /// Keeps a server from going to sleep. A crash, an [`Exclusive`] or the end of the term still stops it.
-pub struct Awake {
+pub(crate) struct Awake {
     instance: Arc<Instance>,
     /// If set, the server stays awake for its idle time from then on.
     pub(super) used_at: Option<Instant>,
@@ -206,7 +206,7 @@ impl Awake {
         &self.instance.activity
     }
 
-    pub fn server(&self) -> &Server {
+    pub(crate) fn server(&self) -> &Server {
         &self.instance.server
     }
 }
@@ -221,13 +221,13 @@ impl Drop for Awake {
 }
 
 /// The sole right to start and stop a database. Clients wait until it is dropped.
-pub struct Exclusive {
+pub(crate) struct Exclusive {
     databases: Arc<Databases>,
     slot: Arc<Slot>,
 }
 
 /// Stops the server, which ends its sessions.
-pub async fn exclusive(databases: &Arc<Databases>, record: &Record) -> Result<Exclusive> {
+pub(crate) async fn exclusive(databases: &Arc<Databases>, record: &Record) -> Result<Exclusive> {
     let slot = databases.slot(record);
     if !slot.state.send_if_modified(|state| !std::mem::replace(&mut state.is_reserved, true)) {
         return Err(ErrorKind::Conflict.error(format!(
@@ -241,17 +241,17 @@ pub async fn exclusive(databases: &Arc<Databases>, record: &Record) -> Result<Ex
 }
 
 impl Exclusive {
-    pub async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         self.slot.state.borrow().stop.cancel();
         self.slot.until(|state| state.phase == Phase::Asleep).await;
     }
 
-    pub fn has_stopped_cleanly(&self) -> bool {
+    pub(crate) fn has_stopped_cleanly(&self) -> bool {
         self.slot.state.borrow().error.is_none()
     }
 
     /// Starts a new server, and waits until it runs.
-    pub async fn start(&self, record: Record, source: Source) -> Result<Awake> {
+    pub(crate) async fn start(&self, record: Record, source: Source) -> Result<Awake> {
         self.stop().await;
         let (slot, mut started) = (&self.slot, Ok(()));
         slot.state

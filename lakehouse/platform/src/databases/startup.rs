@@ -13,17 +13,17 @@ const CANCEL_BYTES: RangeInclusive<usize> = 8..=260;
 const REQUEST: u16 = 1234;
 
 /// SQLSTATE codes.
-pub mod code {
-    pub const PROTOCOL_VIOLATION: &str = "08P01";
-    pub const FEATURE_NOT_SUPPORTED: &str = "0A000";
-    pub const INVALID_AUTHORIZATION: &str = "28000";
-    pub const UNKNOWN_DATABASE: &str = "3D000";
-    pub const INSUFFICIENT_RESOURCES: &str = "53000";
-    pub const CANNOT_CONNECT_NOW: &str = "57P03";
+pub(crate) mod code {
+    pub(crate) const PROTOCOL_VIOLATION: &str = "08P01";
+    pub(crate) const FEATURE_NOT_SUPPORTED: &str = "0A000";
+    pub(crate) const INVALID_AUTHORIZATION: &str = "28000";
+    pub(crate) const UNKNOWN_DATABASE: &str = "3D000";
+    pub(crate) const INSUFFICIENT_RESOURCES: &str = "53000";
+    pub(crate) const CANNOT_CONNECT_NOW: &str = "57P03";
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Message {
+pub(crate) enum Message {
     TlsRequest,
     GssRequest,
     Cancel,
@@ -32,23 +32,23 @@ pub enum Message {
 
 /// Why a connection ends before its session begins.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub(crate) struct Refusal {
     code: &'static str,
     message: String,
 }
 
 impl Refusal {
-    pub fn new(code: &'static str, message: impl Into<String>) -> Refusal {
+    pub(crate) fn new(code: &'static str, message: impl Into<String>) -> Refusal {
         Refusal { code, message: message.into() }
     }
 
-    pub fn malformed() -> Refusal {
+    pub(crate) fn malformed() -> Refusal {
         let message = "the startup message is malformed; connect with a Postgres client";
         Refusal::new(code::PROTOCOL_VIOLATION, message)
     }
 
     /// An `ErrorResponse`.
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let message = self.message.replace('\0', " ");
         let fields = format!("SFATAL\0VFATAL\0C{}\0M{message}\0\0", self.code);
         let length = (fields.len() as u32 + 4).to_be_bytes();
@@ -67,7 +67,7 @@ impl From<ApiError> for Refusal {
 }
 
 /// The length of the whole message that begins with `header`.
-pub fn length(header: [u8; 4]) -> Result<usize, Refusal> {
+pub(crate) fn length(header: [u8; 4]) -> Result<usize, Refusal> {
     let length = u32::from_be_bytes(header) as usize;
     if MESSAGE_BYTES.contains(&length) {
         return Ok(length);
@@ -81,7 +81,7 @@ pub fn length(header: [u8; 4]) -> Result<usize, Refusal> {
 }
 
 /// Parses what follows the length. The server itself negotiates the minor version.
-pub fn parse(body: &[u8]) -> Result<Message, Refusal> {
+pub(crate) fn parse(body: &[u8]) -> Result<Message, Refusal> {
     let (version, rest) = body.split_first_chunk().ok_or_else(Refusal::malformed)?;
     let version = u32::from_be_bytes(*version);
     match ((version >> 16) as u16, version as u16) {

@@ -15,7 +15,7 @@ use crate::shared::logins;
 use crate::shared::record::{Database, Placement, Record};
 
 #[derive(Serialize)]
-pub struct Description {
+pub(crate) struct Description {
     name: String,
     #[serde(flatten)]
     database: Database,
@@ -33,7 +33,7 @@ pub struct Description {
 }
 
 impl Description {
-    pub async fn new(databases: &Databases, record: &Record) -> Description {
+    pub(crate) async fn new(databases: &Databases, record: &Record) -> Description {
         let backup = backups::last_backup(databases, record).await;
         let warning = backup.is_missing.then(|| {
             format!("the bucket has no backup of it; run `nilas db backup {}`", record.name)
@@ -68,16 +68,16 @@ impl Description {
     }
 }
 
-pub async fn describe(databases: &Databases, name: &str) -> Result<Json<Description>> {
+pub(crate) async fn describe(databases: &Databases, name: &str) -> Result<Json<Description>> {
     Ok(Json(Description::new(databases, &super::find(databases, name)?.record).await))
 }
 
-pub async fn describe_all(databases: &Databases) -> Vec<Description> {
+pub(crate) async fn describe_all(databases: &Databases) -> Vec<Description> {
     join_all(super::all(databases).iter().map(|it| Description::new(databases, &it.record))).await
 }
 
 /// Only the leader has samples.
-pub fn write_metrics(databases: &Databases, page: &mut Exposition) {
+pub(crate) fn write_metrics(databases: &Databases, page: &mut Exposition) {
     let mut slots = Vec::new();
     for revision in super::all(databases).iter().filter(|_| databases.services.is_leading()) {
         let slot = databases.existing_slot(&revision.record.database().id);

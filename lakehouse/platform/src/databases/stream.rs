@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
-pub use self::leftovers::serve;
+pub(crate) use self::leftovers::serve;
 use self::node::{Node, State, Status};
 use crate::databases::Databases;
 use crate::shared::error::{ErrorKind, Result};
@@ -33,7 +33,7 @@ const START_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How a database's WAL reaches the bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Method {
+pub(crate) enum Method {
     /// Each commit waits for the node.
     Streaming,
     /// Postgres runs `nilas wal archive`.
@@ -42,7 +42,7 @@ pub enum Method {
 
 /// The stream of one archive.
 #[derive(Clone)]
-pub struct Stream {
+pub(crate) struct Stream {
     /// `wal_ID_N`, which is also the replication role, the slot and the name of the standby.
     pub name: String,
     pub password: String,
@@ -53,7 +53,7 @@ pub struct Stream {
 }
 
 /// The streams that this process wants.
-pub struct Streams {
+pub(crate) struct Streams {
     node: Node,
     /// By name.
     attached: Mutex<BTreeMap<String, Attachment>>,
@@ -68,7 +68,7 @@ struct Attachment {
 }
 
 impl Streams {
-    pub fn new(platform: &Platform, admin_token: AdminToken) -> Self {
+    pub(crate) fn new(platform: &Platform, admin_token: AdminToken) -> Self {
         let node = Node::new(platform, admin_token);
         Self { node, attached: Mutex::default(), may_have_leftovers: Notify::new() }
     }
@@ -79,7 +79,7 @@ impl Streams {
 }
 
 /// It follows from the configuration alone, so an outage never changes it.
-pub fn method(databases: &Databases, record: &Record) -> Result<Method> {
+pub(crate) fn method(databases: &Databases, record: &Record) -> Result<Method> {
     let config = &databases.platform.config;
     let is_quorum = record.database().durability == Durability::Quorum;
     if is_quorum && (config.write_back.is_none() || config.cluster.is_none()) {
@@ -93,12 +93,12 @@ pub fn method(databases: &Databases, record: &Record) -> Result<Method> {
 
 /// Attaches a stream unless the node has it. The node connects at once, but this does not wait for that.
 /// [`ErrorKind::Conflict`] means that the stream has stopped, because the server's WAL does not continue the archive.
-pub async fn attach(databases: &Databases, stream: &Stream) -> Result<()> {
+pub(crate) async fn attach(databases: &Databases, stream: &Stream) -> Result<()> {
     refresh(databases, stream, STATUS_AGE_MAX).await.map(drop)
 }
 
 /// Attaches a stream, and waits until the node acknowledges its WAL.
-pub async fn streaming(databases: &Databases, stream: &Stream) -> Result<()> {
+pub(crate) async fn streaming(databases: &Databases, stream: &Stream) -> Result<()> {
     let clock = &databases.platform.clock;
     let (deadline, mut pause) = (clock.now().after(START_TIME_MAX), START_PAUSE_MIN);
     loop {
@@ -118,7 +118,7 @@ pub async fn streaming(databases: &Databases, stream: &Stream) -> Result<()> {
 }
 
 /// Succeeds once the bucket has all commits that were acknowledged before the call.
-pub async fn flush(databases: &Databases, stream: &Stream) -> Result<()> {
+pub(crate) async fn flush(databases: &Databases, stream: &Stream) -> Result<()> {
     let Streams { node, .. } = &databases.streams;
     let is_attached = databases.streams.attached().contains_key(&stream.name);
     if is_attached && node.flush(&stream.location).await? {
@@ -130,7 +130,7 @@ pub async fn flush(databases: &Databases, stream: &Stream) -> Result<()> {
 
 /// Succeeds once the bucket has all acknowledged commits, and the node accepts no more. It needs neither a server nor an
 /// earlier [`attach`]. A failure loses nothing, and the rest is done in the background.
-pub async fn detach(databases: &Databases, stream: &Stream) -> Result<()> {
+pub(crate) async fn detach(databases: &Databases, stream: &Stream) -> Result<()> {
     let streams = &databases.streams;
     streams.attached().remove(&stream.name);
     // Even if this succeeds, a request of a cancelled `attach` may still be on its way.
@@ -139,7 +139,7 @@ pub async fn detach(databases: &Databases, stream: &Stream) -> Result<()> {
 }
 
 /// Why the commits of an awake database wait, or do not reach the bucket.
-pub fn problem(databases: &Databases, database_id: &str) -> Option<String> {
+pub(crate) fn problem(databases: &Databases, database_id: &str) -> Option<String> {
     let (attached, prefix) = (databases.streams.attached(), format!("wal_{database_id}_"));
     let mut own = attached.iter().filter(|(name, _)| name.starts_with(&prefix));
     own.find_map(|(_, attachment)| attachment.problem.clone())

@@ -47,7 +47,7 @@ pub(super) struct Record {
 }
 
 impl Record {
-    pub fn is_due(&self, metadata_location: &str, now_ms: i64) -> bool {
+    pub(crate) fn is_due(&self, metadata_location: &str, now_ms: i64) -> bool {
         self.is_daily
             || self.metadata_location != metadata_location
             || self.due_ms.is_some_and(|due_ms| {
@@ -56,12 +56,12 @@ impl Record {
             })
     }
 
-    pub fn make_due_by(&mut self, time_ms: i64) {
+    pub(crate) fn make_due_by(&mut self, time_ms: i64) {
         self.due_ms = Some(self.due_ms.map_or(time_ms, |due_ms| due_ms.min(time_ms)));
     }
 
     /// Completes the record of a pass that has just ended.
-    pub fn follow(&mut self, previous: &Record, now_ms: i64, interval_ms: i64) {
+    pub(crate) fn follow(&mut self, previous: &Record, now_ms: i64, interval_ms: i64) {
         // The later record wins in the ledger, also if the previous one came from a clock that is ahead.
         self.checked_ms = now_ms.max(previous.checked_ms.saturating_add(1));
         self.maintained_ms = previous.maintained_ms;

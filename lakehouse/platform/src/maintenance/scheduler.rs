@@ -42,7 +42,7 @@ struct Scheduler {
 }
 
 /// Runs until it is dropped.
-pub async fn run(maintenance: Arc<Maintenance>) {
+pub(crate) async fn run(maintenance: Arc<Maintenance>) {
     tokio::join!(keep_time(&maintenance), schedule(Arc::clone(&maintenance)));
 }
 

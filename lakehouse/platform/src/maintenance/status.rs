@@ -37,7 +37,7 @@ struct Parameters {
     refresh: bool,
 }
 
-pub fn routes(maintenance: &Arc<Maintenance>) -> Router {
+pub(crate) fn routes(maintenance: &Arc<Maintenance>) -> Router {
     Router::new()
         .route("/v1/maintenance", get(page))
         .route("/catalog/v1/nilas/maintenance", get(page))
@@ -168,7 +168,7 @@ fn seconds_since(time_ms: Option<i64>, now_ms: i64) -> i64 {
     time_ms.map_or(0, |it| now_ms.saturating_sub(it).max(0) / 1000)
 }
 
-pub fn write_metrics(maintenance: &Maintenance, page: &mut Exposition) {
+pub(crate) fn write_metrics(maintenance: &Maintenance, page: &mut Exposition) {
     let state = maintenance.state();
     let covered = state.records.values().filter(|it| is_covered(maintenance, it));
     let times = covered

@@ -35,7 +35,7 @@ pub(super) struct Target {
 }
 
 impl Target {
-    pub fn on_other_catalog(name: &TableName, table: Table) -> Target {
+    pub(crate) fn on_other_catalog(name: &TableName, table: Table) -> Target {
         let mut folders = table.folders;
         // A token has little room, and most folders lie within the table's location.
         folders.sort();
@@ -51,7 +51,7 @@ impl Target {
     }
 
     /// Has `nilas-query` run one `step`. `body` is an object.
-    pub async fn request<T: DeserializeOwned>(
+    pub(crate) async fn request<T: DeserializeOwned>(
         &self,
         maintenance: &Maintenance,
         step: &str,

@@ -23,7 +23,7 @@ pub(crate) struct Caller {
 
 impl Caller {
     /// The deployment of a run or replica.
-    pub fn deployment(&self) -> Option<&str> {
+    pub(crate) fn deployment(&self) -> Option<&str> {
         match (&self.run, &self.replica) {
             (Some(run), _) => Some(&run.deployment),
             (None, Some(replica)) => Some(&replica.deployment),
@@ -33,7 +33,11 @@ impl Caller {
 
     /// Refuses an attempt that has ended, and a replica of a container that is no longer deployed. In a transaction,
     /// an attempt stays the current one until the commit. `action` completes "it cannot".
-    pub async fn require_live(&self, client: &impl GenericClient, action: &str) -> Result<()> {
+    pub(crate) async fn require_live(
+        &self,
+        client: &impl GenericClient,
+        action: &str,
+    ) -> Result<()> {
         let cause = match (&self.run, &self.replica) {
             (Some(run), _) if !credentials::is_live(client, run).await? => "attempt has ended",
             (_, Some(replica)) if !registry::is_container(client, &replica.deployment).await? => {
@@ -67,7 +71,7 @@ impl<S: HasContext> FromRequestParts<Arc<S>> for Admin {
 }
 
 impl Admin {
-    pub fn require(key: &NodeKey) -> Result<Admin> {
+    pub(crate) fn require(key: &NodeKey) -> Result<Admin> {
         if !key.is_unrestricted() || key.mode() != Mode::Admin {
             return Err(ErrorKind::Forbidden.error(
                 "this needs an access key with the mode admin that is not limited to buckets or \

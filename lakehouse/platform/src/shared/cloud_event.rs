@@ -34,7 +34,7 @@ pub(crate) struct CloudEvent {
 }
 
 impl CloudEvent {
-    pub fn new(kind: &str, source: &str, id: &str) -> CloudEvent {
+    pub(crate) fn new(kind: &str, source: &str, id: &str) -> CloudEvent {
         CloudEvent {
             id: id.to_owned(),
             source: source.to_owned(),
@@ -46,20 +46,20 @@ impl CloudEvent {
         }
     }
 
-    pub fn with_subject(self, subject: &str) -> CloudEvent {
+    pub(crate) fn with_subject(self, subject: &str) -> CloudEvent {
         CloudEvent { subject: Some(subject.to_owned()), ..self }
     }
 
-    pub fn with_data(self, data: &impl Serialize) -> CloudEvent {
+    pub(crate) fn with_data(self, data: &impl Serialize) -> CloudEvent {
         CloudEvent { data: Some(to_raw_value(data).expect("the data has a JSON form")), ..self }
     }
 
-    pub fn to_json(&self) -> String {
+    pub(crate) fn to_json(&self) -> String {
         serde_json::to_string(self).expect("an event has a JSON form")
     }
 
     /// Checks an event from outside. The error says what to change.
-    pub fn checked(
+    pub(crate) fn checked(
         mut attributes: Map<String, Value>,
         data: Option<Box<RawValue>>,
     ) -> Result<CloudEvent, String> {

@@ -28,7 +28,7 @@ use crate::shared::runner::{self, Access, Code};
 use crate::shared::{Context, services};
 
 /// How the session token and the bearer string of scoped credentials begin.
-pub const TOKEN_PREFIX: &str = "nilas2.";
+pub(crate) const TOKEN_PREFIX: &str = "nilas2.";
 /// boto3 renews credentials before every request once they have less than 15 minutes left.
 const LIFETIME: Duration = Duration::from_secs(3600);
 
@@ -41,7 +41,7 @@ pub(crate) struct RunId {
 }
 
 impl RunId {
-    pub fn parse(subject: &str) -> Option<RunId> {
+    pub(crate) fn parse(subject: &str) -> Option<RunId> {
         let (deployment, numbers) = subject.strip_prefix("run:")?.split_once(':')?;
         let (job, generation) = numbers.split_once(':')?;
         let (job, generation) = (job.parse().ok()?, generation.parse().ok()?);
@@ -66,13 +66,13 @@ pub(crate) async fn is_live(client: &impl GenericClient, run: &RunId) -> Result<
 
 /// One instance of a container. As text, it is the subject of the instance's credentials.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ReplicaId {
+pub(crate) struct ReplicaId {
     pub deployment: String,
     pub instance: String,
 }
 
 impl ReplicaId {
-    pub fn parse(subject: &str) -> Option<ReplicaId> {
+    pub(crate) fn parse(subject: &str) -> Option<ReplicaId> {
         let (deployment, instance) = subject.strip_prefix("replica:")?.split_once(':')?;
         Some(ReplicaId { deployment: deployment.to_owned(), instance: instance.to_owned() })
     }
@@ -85,7 +85,7 @@ impl fmt::Display for ReplicaId {
 }
 
 /// A replica that can renew its credentials until this is dropped.
-pub struct Holder {
+pub(crate) struct Holder {
     id: ReplicaId,
     /// The revision that it was started with. An old replica needs its tables until a new one has taken over.
     revision: Arc<Revision>,
@@ -93,7 +93,7 @@ pub struct Holder {
 
 impl Holder {
     /// A table that has been dropped is left out, so that it does not take the rest of the service with it.
-    pub async fn issue(&self, context: &Context) -> Result<SigningKey> {
+    pub(crate) async fn issue(&self, context: &Context) -> Result<SigningKey> {
         let modes = runner::table_modes(&self.revision.record);
         let tables =
             try_join_all(modes.keys().map(|name| context.tables.load_granted(name))).await?;
@@ -106,10 +106,10 @@ impl Holder {
 
 /// The live replicas of this process.
 #[derive(Default)]
-pub struct Holders(Mutex<BTreeMap<ReplicaId, Weak<Holder>>>);
+pub(crate) struct Holders(Mutex<BTreeMap<ReplicaId, Weak<Holder>>>);
 
 impl Holders {
-    pub fn register(&self, revision: &Arc<Revision>, instance: &str) -> Arc<Holder> {
+    pub(crate) fn register(&self, revision: &Arc<Revision>, instance: &str) -> Arc<Holder> {
         let id = ReplicaId { deployment: revision.name.clone(), instance: instance.to_owned() };
         let holder = Arc::new(Holder { id: id.clone(), revision: Arc::clone(revision) });
         let mut holders = self.lock();
@@ -128,7 +128,7 @@ impl Holders {
 }
 
 /// Sets the variables from which AWS SDKs get a replica's credentials.
-pub fn offer_to_aws_sdks(access: &mut Access, key: &SigningKey, code: Option<&Code>) {
+pub(crate) fn offer_to_aws_sdks(access: &mut Access, key: &SigningKey, code: Option<&Code>) {
     if can_aws_sdks_renew_at(&access.platform_url) {
         let url = format!("{}/v1/credentials", access.platform_url);
         access.set("AWS_CONTAINER_CREDENTIALS_FULL_URI", url);
@@ -141,7 +141,7 @@ pub fn offer_to_aws_sdks(access: &mut Access, key: &SigningKey, code: Option<&Co
 }
 
 /// They use plain HTTP only on loopback, and boto3 ignores `AWS_CA_BUNDLE` for this request.
-pub fn can_aws_sdks_renew_at(platform_url: &str) -> bool {
+pub(crate) fn can_aws_sdks_renew_at(platform_url: &str) -> bool {
     let url: Uri = platform_url.parse().unwrap_or_default();
     match url.scheme_str() {
         Some("https") => std::env::var_os("AWS_CA_BUNDLE").is_none(),
@@ -149,7 +149,7 @@ pub fn can_aws_sdks_renew_at(platform_url: &str) -> bool {
     }
 }
 
-pub fn routes(context: &Arc<Context>) -> Router<Arc<Context>> {
+pub(crate) fn routes(context: &Arc<Context>) -> Router<Arc<Context>> {
     services::on_leader(context, Router::new().route("/v1/credentials", get(renew)))
 }
 

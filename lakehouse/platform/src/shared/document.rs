@@ -27,13 +27,13 @@ const WRITE_ATTEMPTS_MAX: usize = 8;
 const WRITE_IDS_MAX: usize = 16;
 
 /// A struct that is stored as a document. It needs no field for the members `version` and `write_ids`.
-pub trait Format: Serialize + DeserializeOwned + Clone + PartialEq {
+pub(crate) trait Format: Serialize + DeserializeOwned + Clone + PartialEq {
     /// A document of any other version is refused.
     const VERSION: u32;
 }
 
 /// The bucket in which documents are kept.
-pub struct Documents {
+pub(crate) struct Documents {
     store: Arc<dyn ObjectStore>,
     uncached: Arc<dyn ObjectStore>,
     /// Where the origin is tested.
@@ -42,7 +42,7 @@ pub struct Documents {
 }
 
 impl Documents {
-    pub fn new(storage: &Storage) -> Documents {
+    pub(crate) fn new(storage: &Storage) -> Documents {
         Documents {
             store: Arc::new(storage.store().clone()),
             uncached: Arc::new(storage.uncached().clone()),
@@ -53,7 +53,7 @@ impl Documents {
 
     /// Trusts the store to enforce conditions.
     #[cfg(test)]
-    pub fn for_test(store: Arc<dyn ObjectStore>) -> Documents {
+    pub(crate) fn for_test(store: Arc<dyn ObjectStore>) -> Documents {
         Documents {
             uncached: Arc::clone(&store),
             store,
@@ -62,7 +62,7 @@ impl Documents {
         }
     }
 
-    pub fn at<T: Format>(&self, path: Path) -> Document<'_, T> {
+    pub(crate) fn at<T: Format>(&self, path: Path) -> Document<'_, T> {
         Document { documents: self, path, format: PhantomData }
     }
 
@@ -74,7 +74,7 @@ impl Documents {
 }
 
 /// Its errors are `Conflict` if the object is damaged or of another version, and `Unavailable` if the bucket fails.
-pub struct Document<'a, T> {
+pub(crate) struct Document<'a, T> {
     documents: &'a Documents,
     path: Path,
     format: PhantomData<T>,
@@ -97,13 +97,13 @@ struct Stored<T> {
 
 impl<T: Format> Document<'_, T> {
     /// Returns `None` if the object is missing.
-    pub async fn read(&self) -> Result<Option<T>> {
+    pub(crate) async fn read(&self) -> Result<Option<T>> {
         Ok(self.load().await?.value)
     }
 
     /// Stores and returns what `change` makes of the current value, and calls it again if another writer came first.
     /// An equal value is not written. After `Unavailable`, the change may have taken effect.
-    pub async fn update(&self, mut change: impl FnMut(Option<T>) -> Result<T>) -> Result<T> {
+    pub(crate) async fn update(&self, mut change: impl FnMut(Option<T>) -> Result<T>) -> Result<T> {
         let mut stored = self.load().await?;
         // A request that has failed can still arrive, so any attempt may turn out to be the one that succeeded.
         let mut attempts: Vec<(String, T)> = Vec::new();

@@ -8,12 +8,12 @@ use http::{HeaderValue, StatusCode};
 use serde::Serialize;
 
 /// The result of everything that can fail a request.
-pub type Result<T, E = ApiError> = std::result::Result<T, E>;
+pub(crate) type Result<T, E = ApiError> = std::result::Result<T, E>;
 
 /// What went wrong, as the `kind` of an error response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum ErrorKind {
+pub(crate) enum ErrorKind {
     /// Credentials are missing or wrong.
     Unauthenticated,
     /// The credentials do not allow the request.
@@ -59,7 +59,7 @@ impl ErrorKind {
     }
 
     /// An error of this kind.
-    pub fn error(self, message: impl Into<String>) -> ApiError {
+    pub(crate) fn error(self, message: impl Into<String>) -> ApiError {
         ApiError { kind: self, message: message.into() }
     }
 }
@@ -67,7 +67,7 @@ impl ErrorKind {
 /// The body of an error response.
 #[derive(Clone, Debug, Serialize, thiserror::Error)]
 #[error("{message}")]
-pub struct ApiError {
+pub(crate) struct ApiError {
     /// What went wrong.
     pub kind: ErrorKind,
     /// What failed and what to do about it.

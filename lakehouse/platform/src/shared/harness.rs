@@ -22,13 +22,13 @@ use crate::shared::logs::Kind;
 use crate::shared::pods::Bundle;
 
 /// The argument that starts the harness.
-pub const COMMAND: &str = "run";
+pub(crate) const COMMAND: &str = "run";
 /// The version of [`Assignment`] and [`Report`]. An upgrade can replace the harness below a running platform.
-pub const VERSION: u32 = 2;
+pub(crate) const VERSION: u32 = 2;
 
 /// All that one attempt needs.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Assignment {
+pub(crate) struct Assignment {
     pub version: u32,
     pub program: PathBuf,
     pub arguments: Vec<String>,
@@ -54,7 +54,7 @@ pub struct Assignment {
 
 /// Where an output is committed.
 #[derive(Serialize, Deserialize)]
-pub struct Destination {
+pub(crate) struct Destination {
     /// As the record names it.
     pub table: String,
     pub options: WriteOptions,
@@ -70,7 +70,7 @@ pub(crate) type MergedKeys = BTreeMap<String, Vec<i64>>;
 
 /// The fields of a write to `/v1/transaction` that the record and the event decide.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct WriteOptions {
+pub(crate) struct WriteOptions {
     /// With its catalog.
     pub table: String,
     pub replace: bool,
@@ -83,7 +83,7 @@ pub struct WriteOptions {
 
 /// What the commit adds to the position of a schedule in the table with this UUID.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct CoveredIntervals {
+pub(crate) struct CoveredIntervals {
     pub property: String,
     pub table_uuid: String,
     /// Starts and ends, in microseconds since 1970.
@@ -92,7 +92,7 @@ pub struct CoveredIntervals {
 
 /// The times have the offsets of the schedule's zone, which decide their dates.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct ReplacedInterval {
+pub(crate) struct ReplacedInterval {
     pub column: String,
     pub start: String,
     pub end: String,
@@ -100,7 +100,7 @@ pub struct ReplacedInterval {
 
 /// A table property that the commit sets to `value`, provided that it is still as `expected`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Position {
+pub(crate) struct Position {
     pub property: String,
     pub expected: Option<String>,
     pub value: String,
@@ -108,7 +108,7 @@ pub struct Position {
 
 /// A message to the platform. `Finished` is the last.
 #[derive(Serialize, Deserialize)]
-pub enum Report {
+pub(crate) enum Report {
     Entry(Kind, String),
     /// An output, and a part of its [`MergedKeys`].
     Keys(String, Vec<i64>),
@@ -117,7 +117,7 @@ pub enum Report {
 
 /// Why an attempt failed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Failure {
+pub(crate) struct Failure {
     pub message: String,
     /// Another attempt would fail in the same way.
     pub is_fatal: bool,
@@ -133,7 +133,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    pub fn retryable(message: impl Into<String>) -> Self {
+    pub(crate) fn retryable(message: impl Into<String>) -> Self {
         Self {
             message: message.into(),
             is_fatal: false,
@@ -143,20 +143,20 @@ impl Failure {
         }
     }
 
-    pub fn fatal(message: impl Into<String>) -> Self {
+    pub(crate) fn fatal(message: impl Into<String>) -> Self {
         Self { is_fatal: true, ..Self::retryable(message) }
     }
 
-    pub fn outage(message: impl Into<String>) -> Self {
+    pub(crate) fn outage(message: impl Into<String>) -> Self {
         Self { is_outage: true, ..Self::retryable(message) }
     }
 
-    pub fn before_start(cause: impl Into<Self>) -> Self {
+    pub(crate) fn before_start(cause: impl Into<Self>) -> Self {
         Self { is_before_start: true, ..cause.into() }
     }
 
     /// The failure of a process that a signal ended.
-    pub fn killed(signal: i32) -> Self {
+    pub(crate) fn killed(signal: i32) -> Self {
         let hint = match Signal::from_named_raw(signal) {
             Some(Signal::KILL) => "; if it ran out of memory, raise `memory` in deployment.toml",
             Some(Signal::XFSZ) => ", as it wrote a file larger than query.upload_bytes",
@@ -173,7 +173,7 @@ impl From<io::Error> for Failure {
 }
 
 /// The `main` of the harness.
-pub fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     let line = io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
     let assignment = serde_json::from_str::<Assignment>(&line).ok();
     let Some(assignment) = assignment.filter(|it| it.version == VERSION) else {
@@ -206,7 +206,7 @@ fn run(assignment: &Assignment, reporter: &mut Reporter) -> Result<(), Failure> 
 }
 
 /// Standard input closes if the sandbox's parent is killed, and then nothing else would stop the program.
-pub fn end_with_parent() {
+pub(crate) fn end_with_parent() {
     let _ = io::copy(&mut io::stdin(), &mut io::sink());
     // When the first process of a PID namespace exits, the kernel kills the others.
     if !getpid().is_init() {

@@ -8,7 +8,7 @@ use crate::shared::tables::{Table, TableName};
 
 /// A reason to keep snapshots.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hold {
+pub(crate) struct Hold {
     pub deployment: String,
     pub kind: HoldKind,
     /// The `timestamp-ms` of the oldest snapshot that must stay. All later ones stay too.
@@ -18,14 +18,14 @@ pub struct Hold {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HoldKind {
+pub(crate) enum HoldKind {
     /// The deployment has yet to process these commits.
     Subscriber,
     /// An unfinished run writes the table, and needs its idempotency keys.
     Run,
 }
 
-pub trait Holds: Send + Sync {
+pub(crate) trait Holds: Send + Sync {
     /// Everything that needs snapshots of `table`, whose `name` is normalised. An error means that this is unknown.
     fn list<'a>(
         &'a self,
@@ -43,7 +43,7 @@ pub trait Holds: Send + Sync {
 }
 
 /// The other direction: workers have their own tables maintained once a day, on any catalog and whatever the setting.
-pub trait DailyPass: Send + Sync {
+pub(crate) trait DailyPass: Send + Sync {
     /// Does nothing for a table that is maintained continuously.
     fn maintain<'a>(&'a self, name: &'a TableName) -> BoxFuture<'a, Result<()>>;
 }

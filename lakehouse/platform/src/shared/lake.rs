@@ -7,7 +7,7 @@
 
 mod directory;
 mod earlier;
-pub mod owner;
+pub(crate) mod owner;
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
@@ -29,7 +29,7 @@ const OBJECT: &str = "_nilas/lake.json";
 const REFUSAL: &str = "cannot open the lake";
 
 /// What this process knows about its lake.
-pub struct Lake {
+pub(crate) struct Lake {
     directory: Option<Directory>,
     opened: OnceLock<Identity>,
     /// Whether this process has become the owner.
@@ -39,7 +39,7 @@ pub struct Lake {
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub struct Identity {
+pub(crate) struct Identity {
     id: String,
     location: String,
     status: Status,
@@ -63,7 +63,7 @@ impl Format for Identity {
 }
 
 impl Lake {
-    pub fn new(settings: &PlatformConfig) -> Lake {
+    pub(crate) fn new(settings: &PlatformConfig) -> Lake {
         Lake {
             directory: settings.path.as_deref().map(Directory::new),
             opened: OnceLock::new(),
@@ -73,13 +73,13 @@ impl Lake {
     }
 
     /// Must come before anything else writes to `platform.path`.
-    pub fn mark_new_directory(&self) {
+    pub(crate) fn mark_new_directory(&self) {
         if let Some(directory) = &self.directory {
             directory.mark_if_new();
         }
     }
 
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.opened.get().is_some()
     }
 }
@@ -115,7 +115,7 @@ impl Identity {
 }
 
 /// Fails with `Conflict` if the lake must not be used. After one success, it sends no request.
-pub async fn open(platform: &Platform) -> Result<Identity> {
+pub(crate) async fn open(platform: &Platform) -> Result<Identity> {
     if let Some(identity) = platform.lake.opened.get() {
         return Ok(identity.clone());
     }

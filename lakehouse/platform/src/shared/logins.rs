@@ -21,7 +21,7 @@ const DEPLOYMENT_PREFIX: &str = "deployment_";
 const GRANT_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// How to connect to a database.
-pub struct Login {
+pub(crate) struct Login {
     /// The variable in which a deployment gets `url`.
     pub variable: String,
     pub url: String,
@@ -32,18 +32,18 @@ pub struct Login {
 
 /// Lets the containers end the sessions that the databases' port relays.
 #[derive(Default)]
-pub struct Sessions(Mutex<BTreeMap<String, CancellationToken>>);
+pub(crate) struct Sessions(Mutex<BTreeMap<String, CancellationToken>>);
 
 impl Sessions {
     /// The result is cancelled when a session that the user begins now must end.
-    pub fn begin(&self, user: &str) -> CancellationToken {
+    pub(crate) fn begin(&self, user: &str) -> CancellationToken {
         let mut tokens = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         tokens.entry(user.to_owned()).or_default().child_token()
     }
 }
 
 /// Closes a deployment's connections to its databases, which rolls back their transactions. It can connect again.
-pub fn end_sessions(context: &Context, deployment: &Record) {
+pub(crate) fn end_sessions(context: &Context, deployment: &Record) {
     let mut tokens = context.services.sessions.0.lock().unwrap_or_else(PoisonError::into_inner);
     for database in deployment.grants.databases.iter().flat_map(|name| find(context, name)) {
         if let Some(token) = tokens.remove(&deployment_user(&database.record, &deployment.name)) {
@@ -53,7 +53,7 @@ pub fn end_sessions(context: &Context, deployment: &Record) {
 }
 
 /// The logins of a deployment. Each works while the deployment's latest revision has the grant.
-pub fn grants(context: &Context, deployment: &Record) -> Result<Vec<Login>> {
+pub(crate) fn grants(context: &Context, deployment: &Record) -> Result<Vec<Login>> {
     let mut logins = Vec::new();
     for name in &deployment.grants.databases {
         // A granted database cannot be deleted, but this process may not have read its revision yet.
@@ -64,7 +64,7 @@ pub fn grants(context: &Context, deployment: &Record) -> Result<Vec<Login>> {
     Ok(logins)
 }
 
-pub fn admin(context: &Context, record: &Record) -> Result<Login> {
+pub(crate) fn admin(context: &Context, record: &Record) -> Result<Login> {
     login(context, record, &user(record, "admin"))
 }
 
@@ -88,7 +88,7 @@ fn deployment_user(record: &Record, deployment: &str) -> String {
     user(record, &format!("{DEPLOYMENT_PREFIX}{deployment}"))
 }
 
-pub fn password(context: &Context, record: &Record, user: &str) -> Result<String> {
+pub(crate) fn password(context: &Context, record: &Record, user: &str) -> Result<String> {
     let secret = context.platform.config.auth.session_secret.as_ref().ok_or_else(|| {
         ErrorKind::Unavailable
             .error("databases need a secret for passwords; set auth.session_secret")
@@ -100,25 +100,25 @@ pub fn password(context: &Context, record: &Record, user: &str) -> Result<String
 }
 
 /// The deployments with a grant, including paused ones.
-pub fn grantees(context: &Context, record: &Record) -> Vec<String> {
+pub(crate) fn grantees(context: &Context, record: &Record) -> Vec<String> {
     let revisions = context.services.revisions().borrow().clone();
     let live = revisions.values().filter(|it| it.state != State::Undeployed);
     let granted = live.filter(|it| it.record.grants.databases.contains(&record.name));
     granted.map(|it| it.name.clone()).collect()
 }
 
-pub fn users(context: &Context, record: &Record) -> BTreeSet<String> {
+pub(crate) fn users(context: &Context, record: &Record) -> BTreeSet<String> {
     let grantees = grantees(context, record);
     let granted = grantees.iter().map(|deployment| deployment_user(record, deployment));
     granted.chain([user(record, "admin")]).collect()
 }
 
-pub fn exists(context: &Context, record: &Record, user: &str) -> bool {
+pub(crate) fn exists(context: &Context, record: &Record, user: &str) -> bool {
     users(context, record).contains(user)
 }
 
 /// Like [`exists`], but it waits briefly for a deployment's grant.
-pub async fn exists_soon(context: &Context, record: &Record, user: &str) -> bool {
+pub(crate) async fn exists_soon(context: &Context, record: &Record, user: &str) -> bool {
     let mut revisions = context.services.revisions();
     let deadline = tokio::time::Instant::now() + GRANT_DELAY_MAX;
     while !exists(context, record, user) {
@@ -130,16 +130,16 @@ pub async fn exists_soon(context: &Context, record: &Record, user: &str) -> bool
     true
 }
 
-pub fn is_live(revision: &Revision) -> bool {
+pub(crate) fn is_live(revision: &Revision) -> bool {
     revision.record.kind == Kind::Database && revision.state != State::Undeployed
 }
 
 /// The latest revision of a database that has not been deleted.
-pub fn find(context: &Context, name: &str) -> Result<Arc<Revision>> {
+pub(crate) fn find(context: &Context, name: &str) -> Result<Arc<Revision>> {
     context.services.revision(name).filter(|it| is_live(it)).ok_or_else(|| unknown(name))
 }
 
 /// Tools look for the wording of Postgres.
-pub fn unknown(name: &str) -> ApiError {
+pub(crate) fn unknown(name: &str) -> ApiError {
     ErrorKind::NotFound.error(format!("database {name:?} does not exist; see `nilas db list`"))
 }

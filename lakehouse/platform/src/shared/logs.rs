@@ -13,18 +13,18 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio_postgres::Row;
 
-pub use self::export::{Exporter, expire, flush, run, table};
-pub use self::mask::Mask;
-pub use self::routes::routes;
-pub use self::service::{Backlog, ServiceLog, store_during};
+pub(crate) use self::export::{Exporter, expire, flush, run, table};
+pub(crate) use self::mask::Mask;
+pub(crate) use self::routes::routes;
+pub(crate) use self::service::{Backlog, ServiceLog, store_during};
 use crate::shared::Context;
 use crate::shared::credentials::RunId;
 use crate::shared::error::Result;
 
 /// The rest of a longer line is dropped.
-pub const LINE_BYTES_MAX: usize = 64 << 10;
+pub(crate) const LINE_BYTES_MAX: usize = 64 << 10;
 /// How much of a program's last line an error quotes.
-pub const QUOTED_BYTES_MAX: usize = 1000;
+pub(crate) const QUOTED_BYTES_MAX: usize = 1000;
 /// Entries of a run that wait for Postgres. A program that prints faster is slowed down.
 const WAITING_ENTRIES_MAX: usize = 512;
 /// How long one insert is retried before its entries are dropped.
@@ -45,7 +45,7 @@ const INSERT: &str = "
 
 /// What an entry records. An attempt's last one is `End` or `Error`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub enum Kind {
+pub(crate) enum Kind {
     Start,
     Log,
     Warning,
@@ -60,23 +60,23 @@ impl Kind {
     }
 }
 
-pub struct Entry {
+pub(crate) struct Entry {
     time: Timestamp,
     kind: Kind,
     pub message: String,
 }
 
 /// Where one attempt writes its entries.
-pub struct Log(Sender<Entry>);
+pub(crate) struct Log(Sender<Entry>);
 
 impl Log {
-    pub fn new() -> (Log, Receiver<Entry>) {
+    pub(crate) fn new() -> (Log, Receiver<Entry>) {
         let (sender, receiver) = mpsc::channel(WAITING_ENTRIES_MAX);
         (Log(sender), receiver)
     }
 
     /// A function that writes warnings. It never waits, and does not keep the log open.
-    pub fn warner(&self) -> impl Fn(&str) + use<> {
+    pub(crate) fn warner(&self) -> impl Fn(&str) + use<> {
         let sender = self.0.downgrade();
         move |message| {
             if let Some(sender) = sender.upgrade() {
@@ -86,7 +86,7 @@ impl Log {
         }
     }
 
-    pub async fn write(&self, kind: Kind, message: impl Into<String>) {
+    pub(crate) async fn write(&self, kind: Kind, message: impl Into<String>) {
         let _ = self.0.send(Entry { time: Timestamp::now(), kind, message: message.into() }).await;
     }
 }
@@ -122,7 +122,7 @@ impl From<&Row> for StoredEntry {
 }
 
 /// Stores an attempt's entries until its [`Log`] is dropped. Losing some does not fail the run.
-pub async fn store(context: &Context, run: &RunId, mut entries: Receiver<Entry>) {
+pub(crate) async fn store(context: &Context, run: &RunId, mut entries: Receiver<Entry>) {
     let (mut batch, mut lines) = (Vec::new(), 0);
     while entries.recv_many(&mut batch, WAITING_ENTRIES_MAX).await > 0 {
         let retries = async {

@@ -19,7 +19,7 @@ use crate::shared::error::{ErrorKind, Result};
 use crate::shared::lake::Lake;
 
 /// The state of the process.
-pub struct Platform {
+pub(crate) struct Platform {
     /// The configuration at the start.
     pub config: Config,
     /// Its `[platform]` section. `listen` has the port that was bound.
@@ -46,7 +46,7 @@ pub struct Platform {
 
 impl Platform {
     /// Checks the settings. It sends no request.
-    pub fn new(
+    pub(crate) fn new(
         config: &Config,
         listen: SocketAddr,
         acceptor: Option<CurrentAcceptor>,
@@ -79,12 +79,12 @@ impl Platform {
     }
 
     /// This process's URL, for clients on the same machine.
-    pub fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         endpoint_url(self.settings.listen, self.config.server.tls.is_some())
     }
 
     /// The host and port at which others reach one of this process's listeners. An IPv6 address is in brackets.
-    pub fn advertised(&self, listen: SocketAddr) -> (String, u16) {
+    pub(crate) fn advertised(&self, listen: SocketAddr) -> (String, u16) {
         let host = match (&self.settings.host, listen.ip()) {
             (Some(host), _) => host.clone(),
             (None, ip) if !ip.is_unspecified() => ip.to_string(),
@@ -95,13 +95,13 @@ impl Platform {
     }
 
     /// This process's URL, for Pods and other processes.
-    pub fn advertised_url(&self) -> String {
+    pub(crate) fn advertised_url(&self) -> String {
         let (host, port) = self.advertised(self.settings.listen);
         format!("{}://{host}:{port}", self.scheme())
     }
 
     /// The URL of the node's admin port, without a path.
-    pub fn node_admin_url(&self) -> String {
+    pub(crate) fn node_admin_url(&self) -> String {
         let server = &self.config.server;
         let scheme = if server.admin_uses_tls { "https" } else { "http" };
         // A certificate names the node's host, and a port on all interfaces is reached there.
@@ -114,12 +114,12 @@ impl Platform {
     }
 
     /// The scheme of the API and the gateway.
-    pub fn scheme(&self) -> &'static str {
+    pub(crate) fn scheme(&self) -> &'static str {
         if self.acceptor.is_some() { "https" } else { "http" }
     }
 
     /// The credential that `platform.access_key` names, as it is configured now.
-    pub fn own_key(&self) -> Result<NodeKey> {
+    pub(crate) fn own_key(&self) -> Result<NodeKey> {
         let key = self.settings.access_key.as_deref().and_then(|name| self.keys.get(name));
         key.ok_or_else(|| {
             ErrorKind::Unavailable
@@ -128,7 +128,7 @@ impl Platform {
     }
 
     /// Identifies the holder of an access key (Basic) or of scoped credentials (Bearer).
-    pub fn authenticate(&self, headers: &HeaderMap) -> Result<NodeKey> {
+    pub(crate) fn authenticate(&self, headers: &HeaderMap) -> Result<NodeKey> {
         let missing = || {
             ErrorKind::Unauthenticated.error(
                 "send an Authorization header with one of the node's credentials (Basic), or with \

@@ -2,7 +2,7 @@
 
 mod bundle;
 mod installation;
-pub mod leftovers;
+pub(crate) mod leftovers;
 
 use std::io::{self, Write};
 use std::net::IpAddr;
@@ -14,7 +14,7 @@ use http::Uri;
 use nilas_launcher::kubernetes::{self, Launcher, Options, Role, Settings};
 use tokio::sync::{Notify, OnceCell};
 
-pub use self::bundle::Bundle;
+pub(crate) use self::bundle::Bundle;
 use crate::shared::Context;
 use crate::shared::platform::Platform;
 use crate::shared::record::{Kind, Placement, Record};
@@ -24,14 +24,14 @@ const NO_NAMESPACE: &str =
     "the placement kubernetes needs a cluster; set platform.kubernetes_namespace";
 
 #[derive(Default)]
-pub struct Pods {
+pub(crate) struct Pods {
     /// Made at its first use, since that needs the bucket.
     launcher: OnceCell<Launcher>,
     /// Notified when a job's lease has expired, which may leave a Pod without an owner.
     pub lease_expired: Notify,
 }
 
-pub async fn launcher(context: &Context) -> Result<&Launcher, String> {
+pub(crate) async fn launcher(context: &Context) -> Result<&Launcher, String> {
     let settings = &context.platform.settings;
     let create = || async {
         let launcher = Launcher::new(Settings {
@@ -47,21 +47,23 @@ pub async fn launcher(context: &Context) -> Result<&Launcher, String> {
 }
 
 /// What the Pods of a record have in common. `warn` writes to its log.
-pub fn options(record: &Record, warn: impl Fn(&str) + Send + Sync + 'static) -> Options {
-    let mut options = Options::default();
-    options.role = match record.kind {
+pub(crate) fn options(record: &Record, warn: impl Fn(&str) + Send + Sync + 'static) -> Options {
+    let role = match record.kind {
         Kind::Worker => Role::Run,
         Kind::Container => Role::Replica,
         Kind::Database => Role::Database,
     };
-    options.deployment.clone_from(&record.name);
-    options.has_public_egress = !record.grants.hosts.is_empty();
-    options.warn = Some(Arc::new(warn));
-    options
+    Options {
+        role,
+        deployment: record.name.clone(),
+        has_public_egress: !record.grants.hosts.is_empty(),
+        warn: Some(Arc::new(warn)),
+        ..Options::default()
+    }
 }
 
 /// How a program reaches the server that this process reaches at `url`. To a Pod, this machine is `platform.host`.
-pub fn endpoint(platform: &Platform, placement: Placement, url: &str) -> String {
+pub(crate) fn endpoint(platform: &Platform, placement: Placement, url: &str) -> String {
     let uri: Uri = url.parse().unwrap_or_default();
     let host = uri.host().unwrap_or_default();
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
@@ -73,7 +75,7 @@ pub fn endpoint(platform: &Platform, placement: Placement, url: &str) -> String 
 }
 
 /// `nilas-platform pod`: unpacks the Pod's code, if it has any, and runs its command.
-pub fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     let run = || -> Result<ExitCode, BoxError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let mut path = None;

@@ -57,12 +57,12 @@ pub(crate) struct Database {
 
 impl Database {
     /// Checks the value of `platform.postgres` and the files that it names, without connecting.
-    pub fn check(postgres: &str) -> Result<(), String> {
+    pub(crate) fn check(postgres: &str) -> Result<(), String> {
         if postgres == MANAGED { Ok(()) } else { Target::parse(postgres).map(drop) }
     }
 
     /// Takes `platform.postgres` and `platform.path`. Nothing connects before `stay_connected`.
-    pub fn new(postgres: &str, path: Option<&Path>) -> Result<Database, Failure> {
+    pub(crate) fn new(postgres: &str, path: Option<&Path>) -> Result<Database, Failure> {
         let (target, managed) = if postgres == MANAGED {
             let path = path.ok_or("a managed Postgres needs platform.path")?.join("postgres");
             let directory = Directory::open(&path)
@@ -94,36 +94,36 @@ impl Database {
     }
 
     /// Whether processes with another `platform.path` may use it too.
-    pub fn is_shared(&self) -> bool {
+    pub(crate) fn is_shared(&self) -> bool {
         self.managed.is_none()
     }
 
-    pub fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> Status {
         self.status.borrow().clone()
     }
 
     /// Rises when the connection is lost and when it returns, since the server may then have other data.
-    pub fn epoch(&self) -> u64 {
+    pub(crate) fn epoch(&self) -> u64 {
         self.epoch.load(Ordering::SeqCst)
     }
 
     /// Waits, without a limit, until the database is connected and has the right schema.
-    pub async fn ready(&self) {
+    pub(crate) async fn ready(&self) {
         let _ = self.status.subscribe().wait_for(|status| *status == Status::Ready).await;
     }
 
     /// A connection from the pool. Holding one while waiting for another can exhaust the pool.
-    pub async fn client(&self) -> Result<Client> {
+    pub(crate) async fn client(&self) -> Result<Client> {
         self.take(&self.pool).await
     }
 
     /// A connection for a single statement that a lease depends on.
-    pub async fn reserved_client(&self) -> Result<Client> {
+    pub(crate) async fn reserved_client(&self) -> Result<Client> {
         self.take(&self.reserved).await
     }
 
     /// A connection outside the pools, and the future that drives it until it closes.
-    pub async fn dedicated_client(
+    pub(crate) async fn dedicated_client(
         &self,
     ) -> Result<(tokio_postgres::Client, impl Future<Output = ()> + use<>)> {
         let connecting = async { Ok(self.target.config.connect(self.target.tls.clone()).await?) };
@@ -146,12 +146,12 @@ impl Database {
     }
 
     /// Subscribe before reading what the topic stands for, or a change in between is missed.
-    pub fn subscribe(&self, topic: &str) -> Wakeup {
+    pub(crate) fn subscribe(&self, topic: &str) -> Wakeup {
         self.wakeups.subscribe(topic)
     }
 
     /// Keeps a managed server alive until `work` is done.
-    pub async fn maintain_during<T>(&self, work: impl Future<Output = T>) -> T {
+    pub(crate) async fn maintain_during<T>(&self, work: impl Future<Output = T>) -> T {
         let mut server = None;
         let result = tokio::select! {
             result = work => result,
@@ -163,7 +163,7 @@ impl Database {
     }
 
     /// Nothing can use the database unless this runs.
-    pub async fn stay_connected(&self) -> Infallible {
+    pub(crate) async fn stay_connected(&self) -> Infallible {
         let mut pause = RECONNECT_MIN;
         loop {
             if let Err(message) = self.listen().await {
@@ -225,7 +225,7 @@ impl Database {
     }
 
     /// Marks the database as unavailable. Each reason is logged once.
-    pub fn report(&self, message: String) {
+    pub(crate) fn report(&self, message: String) {
         let status = Status::Unavailable(message.clone());
         if self.status.send_replace(status.clone()) != status {
             tracing::warn!("workers cannot run: {message}");

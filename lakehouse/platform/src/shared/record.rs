@@ -21,18 +21,18 @@ use nilas_base::MIB;
 use nilas_launcher::Image;
 use serde::{Deserialize, Serialize};
 
-pub use container::{Container, OnIdle, Shape, WebSockets};
-pub use database::{Database, Durability};
-pub use document::{Lines, RecordError};
-pub use folder::Folder;
-pub use output::{Output, OutputMode};
-pub use parse::parse;
+pub(crate) use container::{Container, OnIdle, Shape, WebSockets};
+pub(crate) use database::{Database, Durability};
+pub(crate) use document::{Lines, RecordError};
+pub(crate) use folder::Folder;
+pub(crate) use output::{Output, OutputMode};
+pub(crate) use parse::parse;
 
 use crate::shared::schedule::{Catchup, Schedule};
 use crate::shared::tables::TableName;
 
 /// The record's file, at the top of a deployment's directory.
-pub const FILE_NAME: &str = "deployment.toml";
+pub(crate) const FILE_NAME: &str = "deployment.toml";
 /// The length of a DNS label, so that a name fits into host and container names.
 const NAME_BYTES_MAX: usize = 63;
 const TIMEOUT_DEFAULT_MS: u64 = 15 * 60 * 1000;
@@ -41,7 +41,7 @@ const ATTEMPTS_DEFAULT: u32 = 5;
 
 /// What to run, when, and with which rights.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Record {
+pub(crate) struct Record {
     pub name: String,
     /// Set by the registry, and read through [`Record::position_name`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -86,7 +86,7 @@ pub struct Record {
 /// What a deployment is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Kind {
+pub(crate) enum Kind {
     /// A program that runs once for each event.
     Worker,
     /// An HTTP service that scales to zero.
@@ -108,7 +108,7 @@ impl fmt::Display for Kind {
 /// Where a deployment runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Placement {
+pub(crate) enum Placement {
     /// On the machine of a platform process.
     Local,
     /// In Pods of `platform.kubernetes_namespace`.
@@ -118,7 +118,7 @@ pub enum Placement {
 /// What a run can connect to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Network {
+pub(crate) enum Network {
     /// Nilas and the granted hosts.
     Isolated,
     /// Everything that the machine can.
@@ -128,7 +128,7 @@ pub enum Network {
 /// A source of jobs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-pub enum Trigger {
+pub(crate) enum Trigger {
     Cron(Cron),
     /// Requests that prove knowledge of the secret with this name.
     Webhook {
@@ -155,7 +155,7 @@ pub enum Trigger {
 
 /// A schedule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cron {
+pub(crate) struct Cron {
     pub cron: String,
     /// An IANA name.
     pub timezone: String,
@@ -166,14 +166,14 @@ pub struct Cron {
 
 impl Cron {
     /// The error says what to change.
-    pub fn schedule(&self) -> Result<Schedule, String> {
+    pub(crate) fn schedule(&self) -> Result<Schedule, String> {
         Schedule::new(&self.cron, Some(&self.timezone), self.start, self.catchup)
     }
 }
 
 /// What a run may use besides its outputs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Grants {
+pub(crate) struct Grants {
     pub read: Vec<TableName>,
     pub write: Vec<TableName>,
     pub queues: Vec<String>,
@@ -188,7 +188,7 @@ pub struct Grants {
 
 /// A TCP server outside Nilas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Host {
+pub(crate) struct Host {
     /// A DNS name in lower case, or an IPv4 address.
     pub name: String,
     pub port: u16,
@@ -201,7 +201,7 @@ impl Record {
     }
 
     /// A record with the defaults that all kinds share.
-    pub fn new(name: impl Into<String>, kind: Kind) -> Record {
+    pub(crate) fn new(name: impl Into<String>, kind: Kind) -> Record {
         Record {
             name: name.into(),
             position_name: None,
@@ -228,22 +228,22 @@ impl Record {
     }
 
     /// The name in a worker's positions and idempotency keys. It stays the same when the worker is renamed.
-    pub fn position_name(&self) -> &str {
+    pub(crate) fn position_name(&self) -> &str {
         self.position_name.as_deref().unwrap_or(&self.name)
     }
 
     /// The image of a container that has one.
-    pub fn image(&self) -> Option<&Image> {
+    pub(crate) fn image(&self) -> Option<&Image> {
         self.container.as_ref()?.image.as_ref()
     }
 
     /// How long one attempt may take.
-    pub fn timeout(&self) -> Duration {
+    pub(crate) fn timeout(&self) -> Duration {
         Duration::from_millis(self.timeout_ms)
     }
 
     /// The queues that are granted or consumed.
-    pub fn queues(&self) -> BTreeSet<&str> {
+    pub(crate) fn queues(&self) -> BTreeSet<&str> {
         let consumed = self.triggers.iter().filter_map(|trigger| match trigger {
             Trigger::Queue { queue, .. } => Some(queue),
             _ => None,
@@ -252,7 +252,7 @@ impl Record {
     }
 
     /// The tables of the outputs, and those granted for writing.
-    pub fn written_tables(&self) -> impl Iterator<Item = &TableName> {
+    pub(crate) fn written_tables(&self) -> impl Iterator<Item = &TableName> {
         self.outputs.values().map(|output| &output.table).chain(&self.grants.write)
     }
 
@@ -270,7 +270,7 @@ impl Record {
 }
 
 /// Checks the name of a deployment, output or queue. Such a name is safe in paths, URLs and metric labels.
-pub fn check_name(name: &str) -> Result<(), String> {
+pub(crate) fn check_name(name: &str) -> Result<(), String> {
     let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-');
     if name.starts_with(|first: char| first.is_ascii_lowercase())
         && name.bytes().all(is_allowed)
@@ -285,6 +285,6 @@ pub fn check_name(name: &str) -> Result<(), String> {
 }
 
 /// The variable in which a deployment finds its login to a database.
-pub fn database_variable(database: &str) -> String {
+pub(crate) fn database_variable(database: &str) -> String {
     format!("NILAS_DATABASE_{}_URL", database.to_ascii_uppercase().replace('-', "_"))
 }

@@ -2,12 +2,12 @@
 //!
 //! `prepare` checks an upload, `code` stores it, `change` decides the next revision, and `journal` makes that durable.
 
-pub mod adoption;
+pub(crate) mod adoption;
 mod archive;
 mod change;
-pub mod code;
+pub(crate) mod code;
 mod cycles;
-pub mod databases;
+pub(crate) mod databases;
 mod freshness;
 mod images;
 mod journal;
@@ -33,12 +33,12 @@ use http::request::Parts;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-pub use journal::{Activate, Journal, recover, require_restored};
-pub use outputs::extend_table;
-pub use placement::check_placement;
-pub use prepare::{Prepared, Upload};
-pub use retention::remove_unused_code;
-pub use revision::{Deployed, Revision, State, is_container, live};
+pub(crate) use journal::{Activate, Journal, recover, require_restored};
+pub(crate) use outputs::extend_table;
+pub(crate) use placement::check_placement;
+pub(crate) use prepare::{Prepared, Upload};
+pub(crate) use retention::remove_unused_code;
+pub(crate) use revision::{Deployed, Revision, State, is_container, live};
 pub(crate) use sources::{RowTime, row_time};
 
 use crate::shared::caller::Admin;
@@ -49,7 +49,7 @@ use archive::ARCHIVE_BYTES_MAX;
 use change::Change;
 use journal::Applied;
 
-pub fn routes() -> Router<Arc<Context>> {
+pub(crate) fn routes() -> Router<Arc<Context>> {
     Router::new()
         .route("/v1/deployments", get(list).post(deploy))
         .route("/v1/deployments/{name}", get(show).delete(undeploy))
@@ -60,7 +60,7 @@ pub fn routes() -> Router<Arc<Context>> {
 }
 
 /// The archive in a request. A body that announces too great a length is not read.
-pub async fn read_archive(body: Body) -> Result<Bytes> {
+pub(crate) async fn read_archive(body: Body) -> Result<Bytes> {
     let too_large = || ErrorKind::TooLarge.error(archive::too_large());
     if body.size_hint().lower() > ARCHIVE_BYTES_MAX as u64 {
         return Err(too_large());
@@ -72,13 +72,13 @@ pub async fn read_archive(body: Body) -> Result<Bytes> {
 }
 
 /// The newest revision of each name that has changed after a sequence number.
-pub async fn latest_after(context: &Context, sequence: i64) -> Result<Vec<Revision>> {
+pub(crate) async fn latest_after(context: &Context, sequence: i64) -> Result<Vec<Revision>> {
     require_restored(context).await?;
     revision::latest_after(&context.database.client().await?, sequence).await
 }
 
 /// Explains why a container or a database has no runs.
-pub fn require_worker(context: &Context, name: &str) -> Result<()> {
+pub(crate) fn require_worker(context: &Context, name: &str) -> Result<()> {
     let live = context.services.revision(name).filter(|it| it.state != State::Undeployed);
     let Some(revision) = live else { return Ok(()) };
     revision.refuse_database()?;
@@ -181,7 +181,7 @@ async fn rollback(author: Author, Name(name): Name, body: Body) -> Result<Json<A
 }
 
 /// An administrator who changes a deployment.
-pub struct Author<S = Context> {
+pub(crate) struct Author<S = Context> {
     pub context: Arc<S>,
     pub access_key: String,
 }
@@ -211,7 +211,7 @@ impl<S: HasContext> FromRequestParts<Arc<S>> for Author<S> {
 }
 
 /// A valid name in the path. No deployment has any other.
-pub struct Name(pub String);
+pub(crate) struct Name(pub String);
 
 impl FromRequestParts<Arc<Context>> for Name {
     type Rejection = ApiError;

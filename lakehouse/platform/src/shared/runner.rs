@@ -20,14 +20,14 @@ use nilas_launcher::{Launcher, Spec, kubernetes};
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-pub use self::access::{
+pub(crate) use self::access::{
     Access, credentials, credentials_for, file_grants, host_and_port, table_modes,
 };
-pub use self::bundles::remove_unused_bundles;
-pub use self::cache::INSIDE;
-pub use self::code::{Code, search_path};
+pub(crate) use self::bundles::remove_unused_bundles;
+pub(crate) use self::cache::INSIDE;
+pub(crate) use self::code::{Code, search_path};
 use self::machine::Machine;
-pub use self::machine::routes;
+pub(crate) use self::machine::routes;
 use self::runtimes::Runtimes;
 use crate::shared::error::{ApiError, ErrorKind};
 use crate::shared::harness::{self, Assignment, Failure, MergedKeys, Report};
@@ -42,7 +42,7 @@ use crate::shared::{Context, pods};
 const SIGNAL_CODE_BASE: i32 = 128;
 
 /// What all runs of this process share.
-pub struct Runner {
+pub(crate) struct Runner {
     machine: Arc<Machine>,
     /// Found at the first run.
     runtimes: OnceCell<Runtimes>,
@@ -54,7 +54,7 @@ pub struct Runner {
 
 impl Runner {
     /// Fails if `platform.sandbox` requires a sandbox that the machine cannot provide.
-    pub async fn new(platform: &Platform) -> Result<Runner, String> {
+    pub(crate) async fn new(platform: &Platform) -> Result<Runner, String> {
         let path = platform.settings.path.as_ref();
         let path = path.ok_or("workers need a directory for their code; set platform.path")?;
         let machine = Machine::new(platform, &path.join("sandboxes")).await?;
@@ -63,7 +63,7 @@ impl Runner {
         Ok(Runner { machine, runtimes: OnceCell::new(), cache, bundles: Default::default() })
     }
 
-    pub async fn launcher(
+    pub(crate) async fn launcher(
         &self,
         context: &Context,
         placement: Placement,
@@ -75,7 +75,7 @@ impl Runner {
     }
 
     /// Fails if nothing may run on this machine.
-    pub fn check_local(&self) -> Result<(), String> {
+    pub(crate) fn check_local(&self) -> Result<(), String> {
         self.machine.check()
     }
 
@@ -89,18 +89,18 @@ impl Runner {
         self.runtimes().await.add_to(spec);
     }
 
-    pub fn hide_own_files(&self, spec: &mut Spec) {
+    pub(crate) fn hide_own_files(&self, spec: &mut Spec) {
         spec.hidden.clone_from(&self.machine.private_paths);
     }
 
     /// Starts plain child processes.
-    pub fn plain_launcher(&self) -> &nilas_launcher::sandbox::Launcher {
+    pub(crate) fn plain_launcher(&self) -> &nilas_launcher::sandbox::Launcher {
         &self.machine.plain
     }
 }
 
 /// A deployment's code on its way into a sandbox.
-pub struct Program<'a> {
+pub(crate) struct Program<'a> {
     pub context: &'a Context,
     pub deployed: &'a Deployed,
     /// Gets the output of the installers and of a run.
@@ -125,7 +125,7 @@ impl Program<'_> {
     }
 
     /// Starts the harness and follows it to its end.
-    pub async fn supervise(
+    pub(crate) async fn supervise(
         &self,
         mut spec: Spec,
         assignment: &Assignment,
@@ -190,7 +190,7 @@ impl Program<'_> {
     }
 }
 
-pub fn stopped() -> Failure {
+pub(crate) fn stopped() -> Failure {
     Failure::retryable(
         "the run was stopped: it was cancelled, its lease was lost, or the \
          platform is shutting down",

@@ -35,7 +35,7 @@ pub(crate) struct Schedule {
 
 impl Schedule {
     /// The error says what to change.
-    pub fn new(
+    pub(crate) fn new(
         expression: &str,
         timezone: Option<&str>,
         start: Option<Timestamp>,
@@ -71,13 +71,13 @@ impl Schedule {
     }
 
     /// Ticks are whole seconds, so searches start from one.
-    pub fn local(&self, time: Timestamp) -> jiff::ZonedDateTime {
+    pub(crate) fn local(&self, time: Timestamp) -> jiff::ZonedDateTime {
         Timestamp::from_second(time.as_second())
             .unwrap_or(time)
             .to_zoned_datetime(self.zone.clone())
     }
 
-    pub fn tick_after(&self, time: Timestamp) -> Timestamp {
+    pub(crate) fn tick_after(&self, time: Timestamp) -> Timestamp {
         let tick = self.cron.find_next_occurrence(&self.local(time), false);
         tick.map_or(NEVER, |tick| tick.timestamp())
     }

@@ -19,10 +19,10 @@ macro_rules! node {
 }
 
 /// A configuration file with which AWS SDKs renew their credentials through the Python SDK.
-pub const AWS_CONFIG: &str = "python/aws-config";
+pub(crate) const AWS_CONFIG: &str = "python/aws-config";
 
 /// The path of each file within the directory that a run sees, and its text.
-pub const FILES: &[(&str, &str)] = &[
+pub(crate) const FILES: &[(&str, &str)] = &[
     (AWS_CONFIG, "[default]\ncredential_process = python3 -m nilas._aws\n"),
     python!("__init__.py"),
     python!("__main__.py"),

@@ -7,11 +7,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// By key and limit, so another limit begins a new queue.
 #[derive(Default)]
-pub struct Semaphores(Mutex<BTreeMap<(String, usize), Weak<Semaphore>>>);
+pub(crate) struct Semaphores(Mutex<BTreeMap<(String, usize), Weak<Semaphore>>>);
 
 impl Semaphores {
     /// Waits, in the order of arrival, until fewer than `limit` permits are held for the key.
-    pub async fn acquire(&self, key: &str, limit: usize) -> OwnedSemaphorePermit {
+    pub(crate) async fn acquire(&self, key: &str, limit: usize) -> OwnedSemaphorePermit {
         self.semaphore(key, limit).acquire_owned().await.expect("it is never closed")
     }
 

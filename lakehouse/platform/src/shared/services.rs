@@ -3,7 +3,7 @@
 //! The time for which a process leads is its term. A term continues while Postgres is down, so the leader keeps the
 //! latest revisions in memory, and nothing on the path of a request uses Postgres.
 
-pub mod capacity;
+pub(crate) mod capacity;
 mod election;
 mod forward;
 
@@ -17,13 +17,13 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub use self::forward::on_leader;
+pub(crate) use self::forward::on_leader;
 use crate::shared::error::Result;
 use crate::shared::registry::{self, Revision};
 use crate::shared::{Context, logins};
 
 /// Notified with each new revision.
-pub const TOPIC: &str = "revisions";
+pub(crate) const TOPIC: &str = "revisions";
 /// With Linux's nine probes, a client that has vanished is noticed after 150 seconds.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 /// How long a request waits for a process that has just started to be elected.
@@ -35,10 +35,10 @@ const BIND_RETRY: Duration = Duration::from_millis(200);
 const BACKLOG: u32 = 4096;
 
 /// The latest revision of every name, including those that are undeployed.
-pub type Revisions = Arc<BTreeMap<String, Arc<Revision>>>;
+pub(crate) type Revisions = Arc<BTreeMap<String, Arc<Revision>>>;
 
 #[derive(Default)]
-pub struct Services {
+pub(crate) struct Services {
     revisions: watch::Sender<Revisions>,
     is_loaded: watch::Sender<bool>,
     /// Whether the first round of the election is over, whatever its outcome.
@@ -51,21 +51,21 @@ pub struct Services {
 
 impl Services {
     /// They are complete before a term begins. A name is never removed, and never returns to an earlier revision.
-    pub fn revisions(&self) -> watch::Receiver<Revisions> {
+    pub(crate) fn revisions(&self) -> watch::Receiver<Revisions> {
         self.revisions.subscribe()
     }
 
-    pub fn revision(&self, name: &str) -> Option<Arc<Revision>> {
+    pub(crate) fn revision(&self, name: &str) -> Option<Arc<Revision>> {
         self.revisions.borrow().get(name).cloned()
     }
 
     /// Whether this process runs the containers and databases.
-    pub fn is_leading(&self) -> bool {
+    pub(crate) fn is_leading(&self) -> bool {
         *self.is_leading.borrow()
     }
 
     /// Waits until an elected process has opened its ports, which it does only after its first [`Self::refresh`].
-    pub async fn await_term(&self) {
+    pub(crate) async fn await_term(&self) {
         let _ = tokio::time::timeout(ELECTION_WAIT_MAX, until(&self.has_campaigned, true)).await;
         if *self.is_elected.borrow() {
             let _ = tokio::time::timeout(TERM_WAIT_MAX, until(&self.is_leading, true)).await;
@@ -73,7 +73,7 @@ impl Services {
     }
 
     /// Leads until another process is elected, or this one stops. In that case it still leads until [`Self::resign`].
-    pub async fn lead(&self) {
+    pub(crate) async fn lead(&self) {
         self.is_leading.send_replace(true);
         let replaced = until(&self.is_elected, false);
         if self.stopping.run_until_cancelled(replaced).await.is_some() {
@@ -81,18 +81,18 @@ impl Services {
         }
     }
 
-    pub fn resign(&self) {
+    pub(crate) fn resign(&self) {
         self.is_leading.send_replace(false);
     }
 
     /// Ends the last term, and waits for its containers. They need the API for their last requests and after SIGTERM.
-    pub async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         self.stopping.cancel();
         until(&self.is_leading, false).await;
     }
 
     /// Reads the revisions that are new in Postgres. The caller must not hold the registry's lock.
-    pub async fn refresh(&self, context: &Context) -> Result<()> {
+    pub(crate) async fn refresh(&self, context: &Context) -> Result<()> {
         let known = self.revisions.borrow().values().map(|it| it.sequence).max();
         let newer = registry::latest_after(context, known.unwrap_or(0)).await?;
         self.revisions.send_if_modified(|revisions| {
@@ -111,7 +111,7 @@ impl Services {
 }
 
 /// Serves a term whenever this process is elected. At shutdown, it keeps the lock until everything has stopped.
-pub async fn run<F: Future<Output = ()>>(context: Arc<Context>, serve_term: impl Fn() -> F) {
+pub(crate) async fn run<F: Future<Output = ()>>(context: Arc<Context>, serve_term: impl Fn() -> F) {
     let services = &context.services;
     let refresh = || async { services.refresh(&context).await.map(|()| None) };
     let terms = async {
@@ -135,7 +135,7 @@ async fn until(flag: &watch::Sender<bool>, value: bool) {
 }
 
 /// Binds a port of the leader, or returns `None` at the end of the term. The previous leader may still hold the port.
-pub async fn listen(
+pub(crate) async fn listen(
     address: SocketAddr,
     setting: &str,
     term: &CancellationToken,
@@ -163,7 +163,7 @@ pub async fn listen(
 }
 
 /// Prepares a client's connection. Without probes, a client that has vanished would keep its service awake.
-pub fn keep_alive(stream: &TcpStream) {
+pub(crate) fn keep_alive(stream: &TcpStream) {
     // These fail only if the connection has ended.
     let _ = stream.set_nodelay(true);
     let _ = sockopt::set_tcp_keepidle(stream, KEEPALIVE);

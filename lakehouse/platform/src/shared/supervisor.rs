@@ -5,14 +5,14 @@
 //! It ends when Postgres does, and stops Postgres cleanly on SIGTERM.
 
 mod directory;
-pub mod disk;
+pub(crate) mod disk;
 mod inspect;
 mod postmaster;
 mod prepare;
-pub mod protocol;
+pub(crate) mod protocol;
 mod runs;
 mod segment;
-pub mod tools;
+pub(crate) mod tools;
 mod workspace;
 
 use std::convert::Infallible;
@@ -34,7 +34,7 @@ use self::protocol::{Assignment, Order, Request, Settings, Stopped};
 use self::workspace::Workspace;
 
 /// The argument that starts the supervisor.
-pub const COMMAND: &str = "postgres";
+pub(crate) const COMMAND: &str = "postgres";
 const CONNECTIONS_MAX: usize = 64;
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long responses may take once Postgres has ended.
@@ -58,7 +58,7 @@ struct Running {
 }
 
 /// The `main` of the supervisor. Its last line of output says why it has failed.
-pub fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     let Err(error) = run() else { return ExitCode::SUCCESS };
     let _ = writeln!(io::stderr(), "{error}");
     ExitCode::FAILURE

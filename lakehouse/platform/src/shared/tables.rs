@@ -24,23 +24,23 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
-pub use catalog::Table;
-pub use column_type::fits_type;
-pub use history::History;
+pub(crate) use catalog::Table;
+pub(crate) use column_type::fits_type;
+pub(crate) use history::History;
 pub(crate) use history::{Point, Removal};
 pub(crate) use name::shell_word;
-pub use name::{SCRATCH_NAMESPACE_PREFIX, TableName, is_self_contained, split_column};
+pub(crate) use name::{SCRATCH_NAMESPACE_PREFIX, TableName, is_self_contained, split_column};
 pub(crate) use schemas::{Column, Schemas};
 
 use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::platform::Platform;
 
 /// The property of an output table that names the deployment for which the platform created it.
-pub const CREATED_BY: &str = "nilas.deployment";
+pub(crate) const CREATED_BY: &str = "nilas.deployment";
 
 /// A client with the platform's own key. Clones share their connections.
 #[derive(Clone)]
-pub struct Tables {
+pub(crate) struct Tables {
     platform: Arc<Platform>,
     /// At least one. The first is the default.
     catalogs: Arc<[CatalogSession]>,
@@ -54,7 +54,7 @@ struct QueryResult {
 
 impl Tables {
     /// Checks the catalogs' settings. It sends no request.
-    pub fn new(platform: &Arc<Platform>) -> Result<Tables> {
+    pub(crate) fn new(platform: &Arc<Platform>) -> Result<Tables> {
         let invalid = |message: String| ErrorKind::InvalidInput.error(message);
         let sessions = platform.config.catalogs.iter().map(|settings| {
             CatalogSession::new(settings, platform.clock.clone())
@@ -68,48 +68,53 @@ impl Tables {
     }
 
     /// A client whose requests to `nilas-query` have only the rights of these scoped credentials.
-    pub fn with_token(&self, bearer: &str) -> Tables {
+    pub(crate) fn with_token(&self, bearer: &str) -> Tables {
         Tables { token: Some(Secret::new(bearer)), ..self.clone() }
     }
 
     /// A session for each `[[catalog]]`.
-    pub fn catalogs(&self) -> &[CatalogSession] {
+    pub(crate) fn catalogs(&self) -> &[CatalogSession] {
         &self.catalogs
     }
 
     /// The catalog of `nilas_sys`, and of names without a catalog.
-    pub fn default_catalog(&self) -> &str {
+    pub(crate) fn default_catalog(&self) -> &str {
         &self.catalogs[0].settings().name
     }
 
     /// The name without the default catalog, so that one table has one name.
-    pub fn normalise(&self, name: TableName) -> TableName {
+    pub(crate) fn normalise(&self, name: TableName) -> TableName {
         TableName { catalog: name.catalog.filter(|it| it != self.default_catalog()), ..name }
     }
 
     /// The complete name, encoded for a route such as `/v1/ingest/{name}`.
-    pub fn path_segment(&self, name: &TableName) -> String {
+    pub(crate) fn path_segment(&self, name: &TableName) -> String {
         let mut name = name.clone();
         name.catalog.get_or_insert_with(|| self.default_catalog().to_owned());
         utf8_percent_encode(&name.to_string(), NON_ALPHANUMERIC).to_string()
     }
 
     /// Runs a statement on the tables' newest snapshots, and returns its rows.
-    pub async fn sql(&self, sql: &str, parameters: &[Value]) -> Result<Vec<Vec<Value>>> {
+    pub(crate) async fn sql(&self, sql: &str, parameters: &[Value]) -> Result<Vec<Vec<Value>>> {
         let body = json!({"sql": sql, "params": parameters, "catalog": self.default_catalog()});
         let request = self.post("/v1/query")?.header(CONTENT_TYPE, "application/json");
         Ok(self.send::<QueryResult>(request, body.to_string().into()).await?.rows)
     }
 
     /// Appends rows once. A `key` that was used for other rows gives `Conflict`.
-    pub async fn ingest(&self, name: &TableName, key: &str, json_lines: Bytes) -> Result<()> {
+    pub(crate) async fn ingest(
+        &self,
+        name: &TableName,
+        key: &str,
+        json_lines: Bytes,
+    ) -> Result<()> {
         let request = self.post(&format!("/v1/ingest/{}?format=jsonl", self.path_segment(name)))?;
         self.send::<IgnoredAny>(request.header("idempotency-key", key), json_lines).await?;
         Ok(())
     }
 
     /// Why `/delta` refuses the changes between two snapshots for good, if it does.
-    pub async fn delta_refusal(
+    pub(crate) async fn delta_refusal(
         &self,
         name: &TableName,
         since: i64,
@@ -125,7 +130,7 @@ impl Tables {
     }
 
     /// Posts JSON to a route that may work for `time_max` before it responds.
-    pub async fn call<T: DeserializeOwned>(
+    pub(crate) async fn call<T: DeserializeOwned>(
         &self,
         route: &str,
         body: &Value,
@@ -138,7 +143,7 @@ impl Tables {
     }
 
     /// Creates a table and its namespace, unless they exist. A user's columns must have passed [`split_column`].
-    pub async fn create(
+    pub(crate) async fn create(
         &self,
         name: &TableName,
         columns: &[impl AsRef<str>],

@@ -8,7 +8,7 @@ use crate::shared::registry::{Activate, Revision, State};
 use crate::workers::jobs::deployment;
 use crate::workers::restores;
 
-pub const ACTIVATE: Activate =
+pub(crate) const ACTIVATE: Activate =
     |transaction, revision, is_restored| Box::pin(activate(transaction, revision, is_restored));
 
 /// `is_restored` says that the deployment's earlier jobs were lost with their database.

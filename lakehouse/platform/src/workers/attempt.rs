@@ -2,9 +2,9 @@
 //! Jobs come through [`run`]. A check builds an [`Attempt`] itself, and has no job.
 
 mod assignment;
-pub mod forgotten;
-pub mod keys;
-pub mod late;
+pub(crate) mod forgotten;
+pub(crate) mod keys;
+pub(crate) mod late;
 mod outage;
 mod outputs;
 
@@ -27,7 +27,7 @@ use crate::workers::jobs::{Job, Outcome};
 use crate::workers::{Workers, queues, subscribers};
 
 /// One execution of a deployment's program.
-pub struct Attempt<'a> {
+pub(crate) struct Attempt<'a> {
     pub workers: &'a Workers,
     pub deployed: &'a Deployed,
     pub run_id: i64,
@@ -52,7 +52,7 @@ pub struct Attempt<'a> {
 }
 
 /// Runs a claimed job. Its log is stored before this returns, so whoever sees the outcome can read all of it.
-pub async fn run(workers: &Arc<Workers>, job: &Job, stop: CancellationToken) -> Outcome {
+pub(crate) async fn run(workers: &Arc<Workers>, job: &Job, stop: CancellationToken) -> Outcome {
     let deployed: Deployed = match serde_json::from_value(job.record.clone()) {
         Ok(deployed) => deployed,
         Err(error) => {
@@ -146,7 +146,7 @@ impl Attempt<'_> {
     }
 
     /// Runs the program and commits its outputs.
-    pub async fn execute(&self) -> Result<(), Failure> {
+    pub(crate) async fn execute(&self) -> Result<(), Failure> {
         self.execute_with(DirectWrites::Allowed).await.map(drop)
     }
 

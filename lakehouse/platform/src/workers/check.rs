@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::patterns::Patterns;
 use self::proxy::{Columns, Kill, Proxy};
-pub use self::scratch::drop_abandoned;
+pub(crate) use self::scratch::drop_abandoned;
 use self::scratch::{Contents, Scratch};
 use crate::shared::caller::Admin;
 use crate::shared::error::{ErrorKind, Result};
@@ -83,7 +83,7 @@ struct Check {
     inverts_changes: bool,
 }
 
-pub fn routes() -> Router<Arc<Workers>> {
+pub(crate) fn routes() -> Router<Arc<Workers>> {
     Router::new().route("/v1/check", post(check))
 }
 

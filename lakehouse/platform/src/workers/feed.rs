@@ -38,7 +38,7 @@ pub(crate) struct Feed {
 }
 
 impl Feed {
-    pub fn new(tables: &Tables) -> Feed {
+    pub(crate) fn new(tables: &Tables) -> Feed {
         Feed {
             watchers: (0..tables.catalogs().len())
                 .map(|index| Watcher::new(tables, index))
@@ -49,7 +49,7 @@ impl Feed {
     }
 
     /// Looks at a table without waiting for the next poll. Unless `subject` is a table's name, it looks at all.
-    pub fn hint(&self, subject: Option<&str>) {
+    pub(crate) fn hint(&self, subject: Option<&str>) {
         let name: Option<TableName> = subject.and_then(|subject| subject.parse().ok());
         for watcher in &self.watchers {
             match &name {

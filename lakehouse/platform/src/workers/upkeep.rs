@@ -17,7 +17,7 @@ const CLAIM: &str = "UPDATE upkeep SET due_at = now() + interval '1 hour' WHERE 
 const FINISH: &str = "UPDATE upkeep SET due_at = now() + interval '1 day'";
 const SECONDS_LEFT: &str = "SELECT extract(epoch FROM due_at - now())::float8 FROM upkeep";
 
-pub async fn run(workers: Arc<Workers>, pass: Arc<dyn DailyPass>) {
+pub(crate) async fn run(workers: Arc<Workers>, pass: Arc<dyn DailyPass>) {
     workers.repeat("the daily upkeep", "upkeep", || step(&workers, &*pass)).await;
 }
 

@@ -20,7 +20,7 @@ use crate::service::Service;
 const TOKEN_PREFIX: &str = "Bearer nilas-flight.";
 
 /// Accepts Basic credentials, scoped credentials, a catalog's bearer token, or the token of a handshake.
-pub fn authenticate(service: &Service, headers: &HeaderMap) -> Result<Arc<Caller>> {
+pub(crate) fn authenticate(service: &Service, headers: &HeaderMap) -> Result<Arc<Caller>> {
     let header =
         headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).ok_or_else(|| {
             ErrorKind::Unauthenticated.error(
@@ -45,7 +45,7 @@ pub fn authenticate(service: &Service, headers: &HeaderMap) -> Result<Arc<Caller
 }
 
 /// The `authorization` header for a caller's further calls.
-pub fn token(caller: &Caller) -> Result<String> {
+pub(crate) fn token(caller: &Caller) -> Result<String> {
     match &caller.credential {
         Credential::Node(key) => match key.bearer_string() {
             Some(scoped) => Ok(format!("Bearer {scoped}")),

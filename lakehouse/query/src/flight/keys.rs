@@ -15,7 +15,7 @@ const SEPARATOR: char = '§';
 const PLAIN_SEPARATOR: char = '#';
 
 /// How the rows of one call are identified.
-pub enum RowKeys {
+pub(crate) enum RowKeys {
     /// With this digest of all rows.
     Bound([u8; 32]),
     /// Each by itself. That suffices for a single row, and earlier releases stored all rows so.
@@ -24,7 +24,7 @@ pub enum RowKeys {
 
 impl RowKeys {
     /// Plain keys are used for several rows only to repeat or finish a call that has stored such keys.
-    pub async fn choose(call: &Call, text: &str, values: &RecordBatch) -> Result<Self> {
+    pub(crate) async fn choose(call: &Call, text: &str, values: &RecordBatch) -> Result<Self> {
         if call.options.idempotency_key.is_none() || values.num_rows() < 2 {
             return Ok(Self::Plain);
         }
@@ -41,7 +41,7 @@ impl RowKeys {
     }
 
     /// The options of the row number `index`.
-    pub fn options(&self, of_call: &QueryOptions, index: usize) -> QueryOptions {
+    pub(crate) fn options(&self, of_call: &QueryOptions, index: usize) -> QueryOptions {
         let (separator, rows_digest) = match self {
             Self::Bound(digest) => (SEPARATOR, Some(*digest)),
             Self::Plain => (PLAIN_SEPARATOR, None),

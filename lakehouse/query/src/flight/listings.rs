@@ -21,7 +21,7 @@ const TABLE_TYPE: &str = "TABLE";
 const VIEW_TYPE: &str = "VIEW";
 
 /// The columns of a listing.
-pub fn schema(command: &Command) -> Result<SchemaRef> {
+pub(crate) fn schema(command: &Command) -> Result<SchemaRef> {
     Ok(match command.clone() {
         Command::CommandGetCatalogs(command) => command.into_builder().schema(),
         Command::CommandGetDbSchemas(command) => command.into_builder().schema(),
@@ -63,7 +63,7 @@ pub(crate) async fn list(query: &Query, command: Command) -> Result<RecordBatch>
 }
 
 /// The refusal of a command that Flight SQL defines but this server lacks.
-pub fn unsupported_command(command: &Command) -> QueryError {
+pub(crate) fn unsupported_command(command: &Command) -> QueryError {
     let name = command.type_url().rsplit('.').next().unwrap_or_default();
     unsupported(&format!("the command {name:?}"))
 }

@@ -30,12 +30,12 @@ const MESSAGE_BYTES_MAX: usize = 3 << 20;
 
 /// The schema without views, dictionaries and metadata. All fields are nullable, since optimising
 /// a query may prove that one is not, after its schema was announced.
-pub fn plain_schema(schema: &Schema) -> SchemaRef {
+pub(crate) fn plain_schema(schema: &Schema) -> SchemaRef {
     Arc::new(Schema::new(schema.fields().iter().map(plain_field).collect::<Vec<_>>()))
 }
 
 /// Converts a batch to its [`plain_schema`].
-pub fn plain_batch(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
+pub(crate) fn plain_batch(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
     let strict = CastOptions { safe: false, ..CastOptions::default() };
     let columns = batch.columns().iter().zip(schema.fields());
     let columns = columns
@@ -46,7 +46,7 @@ pub fn plain_batch(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatc
 }
 
 /// Converts rows to their [`plain_schema`], in batches of a bounded size.
-pub fn plain(rows: SendableRecordBatchStream) -> SendableRecordBatchStream {
+pub(crate) fn plain(rows: SendableRecordBatchStream) -> SendableRecordBatchStream {
     let schema = plain_schema(&rows.schema());
     let target = schema.clone();
     let batches = rows.map_ok(pieces).try_flatten();
@@ -99,12 +99,12 @@ fn plain_type(data_type: &DataType) -> DataType {
 }
 
 /// A schema as Flight's messages embed it.
-pub fn schema(schema: &Schema) -> Result<Bytes> {
+pub(crate) fn schema(schema: &Schema) -> Result<Bytes> {
     Ok(IpcMessage::try_from(SchemaAsIpc::new(schema, &IpcWriteOptions::default()))?.0)
 }
 
 /// The messages for rows without dictionaries. A failure ends the call with its status.
-pub fn from_stream(rows: SendableRecordBatchStream) -> Messages<FlightData> {
+pub(crate) fn from_stream(rows: SendableRecordBatchStream) -> Messages<FlightData> {
     let schema = SchemaAsIpc::new(&rows.schema(), &IpcWriteOptions::default()).into();
     let batches = rows
         .map(|batch| -> Result<_> { Ok(stream::iter(encode(batch?)?).map(Ok::<_, QueryError>)) });
@@ -113,7 +113,7 @@ pub fn from_stream(rows: SendableRecordBatchStream) -> Messages<FlightData> {
 }
 
 /// The messages for one batch without dictionaries.
-pub fn from_batch(batch: RecordBatch) -> Messages<FlightData> {
+pub(crate) fn from_batch(batch: RecordBatch) -> Messages<FlightData> {
     from_stream(Box::pin(RecordBatchStreamAdapter::new(batch.schema(), stream::iter([Ok(batch)]))))
 }
 
@@ -144,14 +144,14 @@ fn encode(batch: RecordBatch) -> Result<Vec<FlightData>> {
 }
 
 /// A batch as an Arrow IPC stream, for a handle or a ticket.
-pub fn to_ipc(batch: &RecordBatch) -> Result<Bytes> {
+pub(crate) fn to_ipc(batch: &RecordBatch) -> Result<Bytes> {
     let mut writer = StreamWriter::try_new(Vec::new(), &batch.schema())?;
     writer.write(batch)?;
     Ok(writer.into_inner()?.into())
 }
 
 /// The reverse of [`to_ipc`].
-pub fn from_ipc(bytes: &[u8]) -> Result<RecordBatch> {
+pub(crate) fn from_ipc(bytes: &[u8]) -> Result<RecordBatch> {
     let reader = StreamReader::try_new(bytes, None).map_err(upload_error)?;
     let schema = reader.schema();
     let batches = reader.collect::<Result<Vec<_>, _>>().map_err(upload_error)?;

@@ -20,7 +20,7 @@ const PARAMETER_ROWS_MAX: usize = 1000;
 
 /// The types to announce to the JDBC driver. It stores Java's milliseconds unconverted in whatever unit
 /// is announced, and cuts a `long` to the announced width.
-pub fn for_java(parameters: &Schema) -> Schema {
+pub(crate) fn for_java(parameters: &Schema) -> Schema {
     let fields = parameters.fields().iter().map(|field| {
         let data_type = match field.data_type() {
             DataType::Timestamp(_, zone) => {
@@ -47,7 +47,7 @@ pub(crate) async fn receive(
 }
 
 /// The values of one execution.
-pub fn row(values: &RecordBatch, index: usize) -> Result<Vec<ScalarValue>> {
+pub(crate) fn row(values: &RecordBatch, index: usize) -> Result<Vec<ScalarValue>> {
     if index >= values.num_rows() {
         return Err(ErrorKind::InvalidInput.error("the handle has no parameters; bind them again"));
     }

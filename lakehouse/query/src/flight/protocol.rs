@@ -31,16 +31,16 @@ const CREATE_PREPARED_STATEMENT: &str = "CreatePreparedStatement";
 const CLOSE_PREPARED_STATEMENT: &str = "ClosePreparedStatement";
 
 /// The messages of one direction of a call.
-pub type Messages<T> = BoxStream<'static, Result<T, Status>>;
+pub(crate) type Messages<T> = BoxStream<'static, Result<T, Status>>;
 type Reply<T> = Result<Response<T>, Status>;
 
 /// The service for one call. Within an `#[async_trait]` method, the compiler does not cache its proofs of `Send`, and
 /// DataFusion's types then double the crate's build time. So the methods see only trait objects: this one, and
 /// boxed futures.
-pub struct Methods(Box<dyn Borrow<Call> + Send + Sync>);
+pub(crate) struct Methods(Box<dyn Borrow<Call> + Send + Sync>);
 
 impl Methods {
-    pub fn new(call: Call) -> Self {
+    pub(crate) fn new(call: Call) -> Self {
         Self(Box::new(call))
     }
 

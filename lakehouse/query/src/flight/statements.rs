@@ -32,7 +32,7 @@ const MISMATCHES: [ErrorKind; 3] =
 
 /// The content of a prepared statement's handle, and of a ticket.
 #[derive(Clone, Message)]
-pub struct Statement {
+pub(crate) struct Statement {
     #[prost(string, tag = "1")]
     sql: String,
     /// The bound values, as an Arrow IPC stream of one row.
@@ -47,7 +47,7 @@ pub struct Statement {
 }
 
 impl Statement {
-    pub fn new(sql: &str) -> Self {
+    pub(crate) fn new(sql: &str) -> Self {
         Self { sql: sql.to_owned(), ..Self::default() }
     }
 

@@ -11,11 +11,11 @@ use serde_json::Value;
 use crate::error::Result;
 
 /// An encoded ID.
-pub type Id = Vec<u8>;
+pub(crate) type Id = Vec<u8>;
 
 /// The type of a graph's IDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IdKind {
+pub(crate) enum IdKind {
     /// Of any width.
     Integer,
     /// Compared byte by byte.
@@ -24,7 +24,7 @@ pub enum IdKind {
 
 impl IdKind {
     /// The kind of the IDs in a column of this type, if it can hold any.
-    pub fn of(data_type: &DataType) -> Option<Self> {
+    pub(crate) fn of(data_type: &DataType) -> Option<Self> {
         match data_type {
             DataType::Int32 | DataType::Int64 => Some(Self::Integer),
             DataType::Utf8 | DataType::Utf8View => Some(Self::String),
@@ -33,7 +33,7 @@ impl IdKind {
     }
 
     /// The ID that an argument names. JavaScript can send a large integer only as a string.
-    pub fn parse(self, value: &Value) -> Option<Id> {
+    pub(crate) fn parse(self, value: &Value) -> Option<Id> {
         match (self, value) {
             (Self::Integer, Value::String(digits)) => Some(encode(digits.parse().ok()?).to_vec()),
             (Self::Integer, number) => Some(encode(number.as_i64()?).to_vec()),

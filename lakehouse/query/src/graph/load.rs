@@ -30,7 +30,7 @@ pub(super) struct Weights {
 }
 
 impl<'a> Edges<'a> {
-    pub fn new(source: &'a Source) -> Result<Self> {
+    pub(crate) fn new(source: &'a Source) -> Result<Self> {
         if source.rows() > EDGES_MAX.into() {
             return Err(ErrorKind::LimitExceeded.error(format!(
                 "{} has {} rows including deleted ones, but a graph can have only {EDGES_MAX}",
@@ -46,19 +46,19 @@ impl<'a> Edges<'a> {
     }
 
     /// The index of an edge's file, and its position there.
-    pub fn locate(&self, edge: u32) -> (usize, u32) {
+    pub(crate) fn locate(&self, edge: u32) -> (usize, u32) {
         let file = self.starts.partition_point(|&start| start <= edge) - 1;
         (file, edge - self.starts[file])
     }
 
     /// The graph between two columns.
-    pub async fn graph(&self, endpoints: [usize; 2], kind: IdKind) -> Result<Arc<Graph>> {
+    pub(crate) async fn graph(&self, endpoints: [usize; 2], kind: IdKind) -> Result<Arc<Graph>> {
         let key = (self.source.key(), endpoints);
         self.source.table().cached(key, Box::pin(self.build(endpoints, kind))).await
     }
 
     /// The edges that pass a filter.
-    pub async fn matching(&self, filter: &Filter) -> Result<Arc<RowSet>> {
+    pub(crate) async fn matching(&self, filter: &Filter) -> Result<Arc<RowSet>> {
         let load = Box::pin(async {
             let _memory = self.source.charge("the filter of a graph", self.count() / 8)?;
             let mut edges = RowSet::none(self.count());
@@ -76,7 +76,7 @@ impl<'a> Edges<'a> {
     }
 
     /// The values of a numeric column.
-    pub async fn weights(&self, column: usize) -> Result<Arc<Weights>> {
+    pub(crate) async fn weights(&self, column: usize) -> Result<Arc<Weights>> {
         let load = Box::pin(async {
             let bytes = self.count() * size_of::<f64>();
             let _memory = self.source.charge("the weights of a graph", bytes)?;
@@ -156,7 +156,7 @@ impl<'a> Edges<'a> {
 impl Weights {
     /// Fails if an edge that passes the filter has an invalid weight. Checking only the edges that a search
     /// follows would miss a cheaper path through a negative one.
-    pub fn check(&self, traversal: &Traversal, kind: IdKind) -> Result<()> {
+    pub(crate) fn check(&self, traversal: &Traversal, kind: IdKind) -> Result<()> {
         if !self.has_invalid {
             return Ok(());
         }

@@ -28,7 +28,7 @@ pub(super) enum Found {
 
 impl Found {
     /// Keeps `limit` rows, and returns whether there were more.
-    pub fn truncate(&mut self, limit: usize) -> bool {
+    pub(crate) fn truncate(&mut self, limit: usize) -> bool {
         fn cut<T>(rows: &mut Vec<T>, limit: usize) -> bool {
             let count = rows.len();
             rows.truncate(limit);
@@ -44,7 +44,7 @@ impl Found {
 
 impl Request {
     /// The columns of the result, for a table with the columns `table`.
-    pub fn schema(&self, table: &Schema) -> Result<SchemaRef> {
+    pub(crate) fn schema(&self, table: &Schema) -> Result<SchemaRef> {
         let fields = match &self.goal {
             Goal::Neighbors { columns, .. } => return Ok(Arc::new(table.project(columns)?)),
             Goal::Hops { .. } => {
@@ -75,7 +75,7 @@ pub(super) struct Rows<'a> {
 }
 
 impl Rows<'_> {
-    pub async fn of(&self, found: Found) -> Result<RecordBatch> {
+    pub(crate) async fn of(&self, found: Found) -> Result<RecordBatch> {
         let schema = self.request.schema(self.edges.source.scan.columns())?;
         let columns: Vec<ArrayRef> = match found {
             Found::Edges(edges) => {

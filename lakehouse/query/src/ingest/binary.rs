@@ -40,7 +40,7 @@ const FOREIGN: &[(&[u8], &str, &str)] = &[
 ];
 
 /// Fails for the first bytes of a format that cannot be loaded.
-pub fn refuse_foreign(start: &[u8]) -> Result<()> {
+pub(crate) fn refuse_foreign(start: &[u8]) -> Result<()> {
     match FOREIGN.iter().find(|(magic, ..)| start.starts_with(magic)) {
         Some((_, format, advice)) => Err(invalid(format!("the file is {format}; {advice}"))),
         None => Ok(()),
@@ -49,7 +49,7 @@ pub fn refuse_foreign(start: &[u8]) -> Result<()> {
 
 /// Fails unless the file is text in an encoding that extends ASCII. A delimiter that is a control
 /// character, as in Hive's files, allows all of them but zero. A stray zero needs a given encoding.
-pub fn refuse_binary(file: &Spool, options: &Options, stop: &Stop) -> Result<()> {
+pub(crate) fn refuse_binary(file: &Spool, options: &Options, stop: &Stop) -> Result<()> {
     let sample = file.read(file.offset, SAMPLE_BYTES as u64)?;
     let count = sample.iter().filter(|byte| is_control(**byte)).count();
     let is_dense = count > 1 && count * BYTES_PER_CONTROL_CHARACTER_MIN > sample.len();

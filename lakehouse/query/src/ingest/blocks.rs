@@ -22,14 +22,14 @@ const BLOCKS_IN_FLIGHT_MAX: usize = 8;
 
 /// A place in the file at which a row starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Start {
+pub(crate) struct Start {
     pub offset: u64,
     pub line: u64,
 }
 
 /// A file and the starts of its blocks.
 #[derive(Clone)]
-pub struct Blocks {
+pub(crate) struct Blocks {
     file: Spool,
     starts: Arc<[Start]>,
 }
@@ -37,7 +37,7 @@ pub struct Blocks {
 impl Blocks {
     /// Cuts the file from `first` on, about every `block_bytes`. `rows_end` is given bytes that
     /// start with a row, and returns the offset at which a later row starts, usually the last.
-    pub async fn cut(
+    pub(crate) async fn cut(
         file: Spool,
         first: Start,
         block_bytes: u64,
@@ -51,16 +51,16 @@ impl Blocks {
     }
 
     /// The blocks of an earlier cut, in another copy of the file.
-    pub fn at(file: Spool, starts: Arc<[Start]>) -> Self {
+    pub(crate) fn at(file: Spool, starts: Arc<[Start]>) -> Self {
         Self { file, starts }
     }
 
-    pub fn starts(&self) -> Arc<[Start]> {
+    pub(crate) fn starts(&self) -> Arc<[Start]> {
         self.starts.clone()
     }
 
     /// Calls `work` with each block's text and first line. Results come in the order of the file.
-    pub fn map<T: Send + 'static>(
+    pub(crate) fn map<T: Send + 'static>(
         &self,
         work: impl Fn(&str, u64) -> Result<T> + Send + Sync + 'static,
     ) -> BoxStream<'static, Result<T>> {
@@ -68,7 +68,7 @@ impl Blocks {
     }
 
     /// [`Self::map`] for results that are too large to go uncounted.
-    pub fn batches(
+    pub(crate) fn batches(
         &self,
         work: impl Fn(&str, u64, Budget) -> Result<RecordBatch> + Send + Sync + 'static,
     ) -> BoxStream<'static, Result<RecordBatch>> {
@@ -148,13 +148,13 @@ fn find_starts(
 }
 
 /// Counts LF, CRLF and CR.
-pub fn line_breaks(bytes: &[u8]) -> u64 {
+pub(crate) fn line_breaks(bytes: &[u8]) -> u64 {
     let lone_returns = memchr_iter(b'\r', bytes).filter(|at| bytes.get(at + 1) != Some(&b'\n'));
     (memchr_iter(b'\n', bytes).count() + lone_returns.count()) as u64
 }
 
 /// The offset after each LF, CRLF and CR.
-pub fn line_ends(bytes: &[u8]) -> impl Iterator<Item = usize> {
+pub(crate) fn line_ends(bytes: &[u8]) -> impl Iterator<Item = usize> {
     let breaks = memchr2_iter(b'\n', b'\r', bytes);
     breaks.filter(|at| !bytes[*at..].starts_with(b"\r\n")).map(|at| at + 1)
 }

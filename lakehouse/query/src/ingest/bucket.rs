@@ -28,7 +28,7 @@ const LOCATION_BYTES_MAX: usize = 2048;
 const TABLE_LOGS: [(&str, &str); 2] = [("_delta_log/", "Delta Lake"), (".hoodie/", "Hudi")];
 
 /// The files in the order of their keys. There is at least one.
-pub async fn find(query: &Query, location: &str) -> Result<Vec<Input>> {
+pub(crate) async fn find(query: &Query, location: &str) -> Result<Vec<Input>> {
     let (name, key) = split(location)?;
     let bucket = query.service.lakehouse.bucket(&query.caller, name)?;
     // A key may have brackets or braces of its own.
@@ -57,7 +57,7 @@ pub async fn find(query: &Query, location: &str) -> Result<Vec<Input>> {
 }
 
 /// Stands for the options and for these versions of the files.
-pub fn digest(inputs: &[Input], options: &Options) -> [u8; 32] {
+pub(crate) fn digest(inputs: &[Input], options: &Options) -> [u8; 32] {
     let mut digest = Sha256::new_with_prefix(&options.given);
     for object in inputs.iter().filter_map(|input| input.object.as_ref()) {
         let ObjectMeta { location, size, e_tag, .. } = &object.meta;

@@ -12,7 +12,7 @@ use datafusion::arrow::array::{
 use datafusion::arrow::buffer::{Buffer, MutableBuffer};
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Fields, TimeUnit};
 
-pub use self::nested::{Budget, Record};
+pub(crate) use self::nested::{Budget, Record};
 use super::date::{self, DateFormat, Moment, Order};
 use super::number::{self, Mark, Number};
 use super::{schema_of, shown};
@@ -20,14 +20,14 @@ use crate::error::Result;
 
 /// How a column's numbers and dates are written. What is `None` must be clear from each value.
 #[derive(Clone, Default)]
-pub struct Notation {
+pub(crate) struct Notation {
     pub mark: Option<Mark>,
     pub order: Option<Order>,
     pub format: Option<Arc<DateFormat>>,
 }
 
 /// The values of one column so far. After an error it must not be used again.
-pub struct Column {
+pub(crate) struct Column {
     field: FieldRef,
     notation: Notation,
     nulls: NullBufferBuilder,
@@ -41,7 +41,7 @@ pub struct Column {
 }
 
 /// The field as it is built: text, bytes and lists have 32-bit offsets.
-pub fn built_field(field: &Field) -> FieldRef {
+pub(crate) fn built_field(field: &Field) -> FieldRef {
     let data_type = match field.data_type() {
         DataType::Utf8View | DataType::LargeUtf8 => DataType::Utf8,
         DataType::BinaryView | DataType::LargeBinary => DataType::Binary,
@@ -58,7 +58,7 @@ pub fn built_field(field: &Field) -> FieldRef {
 }
 
 /// Makes a batch of `rows` rows from finished columns.
-pub fn batch(columns: Vec<Column>, rows: usize) -> Result<RecordBatch> {
+pub(crate) fn batch(columns: Vec<Column>, rows: usize) -> Result<RecordBatch> {
     let schema = schema_of(columns.iter().map(|column| column.field.clone()));
     let arrays = columns.into_iter().map(|column| column.finish().map(make_array));
     let arrays = arrays.collect::<Result<Vec<ArrayRef>>>()?;
@@ -68,7 +68,7 @@ pub fn batch(columns: Vec<Column>, rows: usize) -> Result<RecordBatch> {
 
 impl Column {
     /// `field` comes from [`built_field`].
-    pub fn new(field: FieldRef, notation: Notation) -> Self {
+    pub(crate) fn new(field: FieldRef, notation: Notation) -> Self {
         let children =
             child_fields(field.data_type()).map(|f| Box::new(Record::new(&f, &notation.format)));
         Self {
@@ -82,16 +82,16 @@ impl Column {
         }
     }
 
-    pub fn is_text(&self) -> bool {
+    pub(crate) fn is_text(&self) -> bool {
         matches!(self.field.data_type(), DataType::Utf8)
     }
 
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         self.field.name()
     }
 
     /// Adds a null, if the column may have one.
-    pub fn push_null(&mut self) -> Result<(), String> {
+    pub(crate) fn push_null(&mut self) -> Result<(), String> {
         if !self.field.is_nullable() {
             return Err("the value is missing, but the table requires one".to_owned());
         }
@@ -118,7 +118,7 @@ impl Column {
 
     /// Adds a value. For a struct, list or map the text is JSON. The error shows the value.
     #[inline]
-    pub fn push(&mut self, text: &str, budget: &mut Budget) -> Result<(), String> {
+    pub(crate) fn push(&mut self, text: &str, budget: &mut Budget) -> Result<(), String> {
         if self.children.is_some() {
             return self.push_json_text(text, budget);
         }
@@ -222,7 +222,7 @@ fn child_fields(data_type: &DataType) -> Option<Fields> {
 }
 
 /// The arrays that a value of each of these fields adds an entry to.
-pub fn width(fields: &Fields) -> usize {
+pub(crate) fn width(fields: &Fields) -> usize {
     let of_field = |field: &FieldRef| match field.data_type() {
         DataType::Struct(fields) => 1 + width(fields),
         _ => 1,

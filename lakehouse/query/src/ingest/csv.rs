@@ -35,7 +35,7 @@ const COLUMN_BYTES: usize = 200;
 
 /// How a CSV file was read.
 #[derive(Clone, Serialize)]
-pub struct Detected {
+pub(crate) struct Detected {
     #[serde(skip_serializing_if = "Option::is_none")]
     delimiter: Option<char>,
     header: bool,

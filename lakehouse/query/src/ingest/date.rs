@@ -27,14 +27,14 @@ const MONTHS: [&str; 12] = [
 
 /// The order of day and month before a year. It indexes the result of [`readings`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub(crate) enum Order {
     DayFirst,
     MonthFirst,
 }
 
 /// A date, with a time of day and an offset from UTC if they were written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Moment {
+pub(crate) struct Moment {
     /// Since 1970-01-01.
     pub days: i32,
     /// Since midnight.
@@ -44,7 +44,7 @@ pub struct Moment {
 
 impl Moment {
     /// Nanoseconds since 1970, taking a time without an offset as UTC.
-    pub fn instant(&self) -> i128 {
+    pub(crate) fn instant(&self) -> i128 {
         let offset = i64::from(self.offset_seconds.unwrap_or(0)) * SECOND_NANOSECONDS;
         i128::from(self.days) * DAY_NANOSECONDS + i128::from(self.nanoseconds.unwrap_or(0) - offset)
     }
@@ -52,7 +52,7 @@ impl Moment {
 
 /// The option `date_format`, a `strftime` pattern. If it has no time of day, one may still follow.
 #[derive(Debug)]
-pub struct DateFormat {
+pub(crate) struct DateFormat {
     items: Vec<Item<'static>>,
     /// Whether ISO dates can be accepted beside it, because it cannot mean something else by them.
     pub allows_iso: bool,
@@ -60,7 +60,7 @@ pub struct DateFormat {
 
 impl DateFormat {
     /// `None` if the pattern is invalid or does not determine a date.
-    pub fn new(pattern: &str) -> Option<Self> {
+    pub(crate) fn new(pattern: &str) -> Option<Self> {
         let items = StrftimeItems::new(pattern).parse_to_owned().ok()?;
         // chrono skips a zone's name without applying it.
         if items.contains(&Item::Fixed(Fixed::TimezoneName)) {
@@ -73,7 +73,7 @@ impl DateFormat {
         format.parse(&text).is_some().then_some(format)
     }
 
-    pub fn parse(&self, text: &str) -> Option<Moment> {
+    pub(crate) fn parse(&self, text: &str) -> Option<Moment> {
         let mut parsed = Parsed::new();
         let rest = parse_and_remainder(&mut parsed, text, self.items.iter()).ok()?;
         // chrono's %Y also takes a year of two digits, as one in the first century.
@@ -91,7 +91,7 @@ impl DateFormat {
 
 /// What the text means if the day comes first, and if the month does.
 #[inline]
-pub fn readings(text: &str, format: Option<&DateFormat>) -> [Option<Moment>; 2] {
+pub(crate) fn readings(text: &str, format: Option<&DateFormat>) -> [Option<Moment>; 2] {
     let cursor = Cursor(text.as_bytes());
     if let Some(format) = format {
         let iso = || cursor.year_first().filter(|_| format.allows_iso && cursor.0[4] == b'-');
@@ -104,7 +104,7 @@ pub fn readings(text: &str, format: Option<&DateFormat>) -> [Option<Moment>; 2] 
 }
 
 /// Whether the text starts like `31/01/24` or `31-Jan-24`, whose century and order are unknown.
-pub fn has_short_year(text: &str) -> bool {
+pub(crate) fn has_short_year(text: &str) -> bool {
     let mut cursor = Cursor(text.as_bytes());
     let mut matches = || {
         cursor.number(1, 2)?;
@@ -117,7 +117,7 @@ pub fn has_short_year(text: &str) -> bool {
 }
 
 /// Whether short text has a year and a day, as `2. Januar 2024` has. A code such as `INV-2024-01` does not count.
-pub fn resembles_date(text: &str) -> bool {
+pub(crate) fn resembles_date(text: &str) -> bool {
     let has_number = |digits_max: usize, range: std::ops::Range<u32>| {
         let runs = text.split(|character: char| !character.is_ascii_digit());
         runs.filter(|run| run.len() <= digits_max).flat_map(str::parse).any(|n| range.contains(&n))
@@ -129,7 +129,7 @@ pub fn resembles_date(text: &str) -> bool {
 }
 
 /// Nanoseconds since midnight, for text that is only a time of day.
-pub fn time_of_day(text: &str) -> Option<i64> {
+pub(crate) fn time_of_day(text: &str) -> Option<i64> {
     let mut cursor = Cursor(text.as_bytes());
     cursor.time().filter(|_| cursor.0.is_empty())
 }

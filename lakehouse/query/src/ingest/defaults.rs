@@ -16,7 +16,7 @@ use crate::write::default_value;
 pub(super) const DEFAULT_KEY: &str = "nilas.write-default";
 
 /// The columns that files can fill.
-pub fn table_columns(schema: &Schema) -> Result<SchemaRef> {
+pub(crate) fn table_columns(schema: &Schema) -> Result<SchemaRef> {
     let columns = with_defaults(arrow_schema(schema)?.fields(), schema.as_struct().fields())?;
     Ok(schema_of(columns))
 }

@@ -21,10 +21,10 @@ use crate::error::Result;
 const NULL: &str = "__HIVE_DEFAULT_PARTITION__";
 
 /// The names and values in the folders of one file, outermost first.
-pub struct Values(Vec<(String, Option<String>)>);
+pub(crate) struct Values(Vec<(String, Option<String>)>);
 
 impl Values {
-    pub fn of(input: &Input) -> Self {
+    pub(crate) fn of(input: &Input) -> Self {
         let key = input.object.as_ref().map_or("", |object| object.meta.location.as_ref());
         let folders = key.rsplit_once('/').map_or("", |(folders, _)| folders);
         let pairs = folders.split('/').filter_map(|folder| folder.split_once('='));
@@ -35,7 +35,7 @@ impl Values {
     }
 
     /// The value of the innermost folder that is named after the column, if there is one.
-    pub fn get(&self, field: &FieldRef) -> Result<Option<ScalarValue>> {
+    pub(crate) fn get(&self, field: &FieldRef) -> Result<Option<ScalarValue>> {
         let is_named = |(name, _): &&(String, _)| fold(name) == fold(field.name());
         let Some((name, text)) = self.0.iter().rfind(is_named) else { return Ok(None) };
         let mut column = Column::new(field.clone(), Notation::default());
@@ -55,7 +55,7 @@ fn unescaped(text: &str) -> String {
 }
 
 /// The columns that folders name and that no file has.
-pub fn columns(
+pub(crate) fn columns(
     parts: &[Part],
     in_files: &Fields,
     goal: &Goal,

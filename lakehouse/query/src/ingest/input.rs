@@ -26,7 +26,7 @@ const BLANK_BYTES_MAX: u64 = 1024;
 
 /// A file. Clones share its content.
 #[derive(Clone)]
-pub struct Input {
+pub(crate) struct Input {
     /// `None` for an upload.
     pub object: Option<Arc<Object>>,
     content: Content,
@@ -37,7 +37,7 @@ pub struct Input {
 }
 
 /// One version of an object, as one caller reaches it.
-pub struct Object {
+pub(crate) struct Object {
     pub bucket: Bucket,
     pub meta: ObjectMeta,
     pub progress: Arc<Progress>,
@@ -53,13 +53,13 @@ enum Content {
 
 /// A file as valid UTF-8.
 #[derive(Clone)]
-pub struct Text {
+pub(crate) struct Text {
     pub file: Spool,
     pub detected: Detected,
 }
 
 impl Input {
-    pub fn uploaded(query: &Query, file: Spool) -> Result<Self> {
+    pub(crate) fn uploaded(query: &Query, file: Spool) -> Result<Self> {
         if file.length == 0 {
             return Err(empty_file());
         }
@@ -67,18 +67,18 @@ impl Input {
         Ok(Self { object: None, content: Content::Raw(file), runtime, bytes_max })
     }
 
-    pub fn stored(object: Object, runtime: Arc<RuntimeEnv>, bytes_max: u64) -> Self {
+    pub(crate) fn stored(object: Object, runtime: Arc<RuntimeEnv>, bytes_max: u64) -> Self {
         let object = Arc::new(object);
         Self { object: Some(object.clone()), content: Content::Remote(object), runtime, bytes_max }
     }
 
     /// The URL of an object.
-    pub fn location(&self) -> Option<String> {
+    pub(crate) fn location(&self) -> Option<String> {
         self.object.as_ref().map(|object| object.bucket.url(object.meta.location.as_ref()))
     }
 
     /// A message about this file, which starts with its location if it has one.
-    pub fn about(&self, message: &str) -> String {
+    pub(crate) fn about(&self, message: &str) -> String {
         match self.location() {
             Some(location) if !message.contains(&location) => format!("{location}: {message}"),
             _ => message.to_owned(),
@@ -86,12 +86,12 @@ impl Input {
     }
 
     /// An error in this file. In SQL, a position would be taken for one in the statement.
-    pub fn error(&self, error: QueryError) -> QueryError {
+    pub(crate) fn error(&self, error: QueryError) -> QueryError {
         let position = error.position.filter(|_| self.object.is_none());
         QueryError { message: self.about(&error.message), position, ..error }
     }
 
-    pub fn length(&self) -> u64 {
+    pub(crate) fn length(&self) -> u64 {
         match &self.content {
             Content::Raw(file) => file.length,
             Content::Remote(object) => object.meta.size,
@@ -100,7 +100,7 @@ impl Input {
     }
 
     /// Up to `bytes_max` bytes from `offset`.
-    pub async fn read(&self, offset: u64, bytes_max: u64) -> Result<Bytes> {
+    pub(crate) async fn read(&self, offset: u64, bytes_max: u64) -> Result<Bytes> {
         match &self.content {
             Content::Raw(file) => file.read(offset, bytes_max).map(Bytes::from),
             Content::Text(text) => text.file.read(offset, bytes_max).map(Bytes::from),
@@ -114,7 +114,7 @@ impl Input {
     }
 
     /// Whether the bytes are a Parquet file, or the start of one.
-    pub async fn is_parquet(&self) -> Result<bool> {
+    pub(crate) async fn is_parquet(&self) -> Result<bool> {
         let start = self.read(0, 5).await?;
         if !start.starts_with(b"PAR1") {
             return Ok(false);
@@ -125,18 +125,18 @@ impl Input {
     }
 
     /// The same file in a temporary one and decompressed, and whether it was gzipped.
-    pub async fn unpacked(self) -> Result<(Self, bool)> {
+    pub(crate) async fn unpacked(self) -> Result<(Self, bool)> {
         let (file, is_gzipped) = self.unpack().await?;
         Ok((Self { content: Content::Raw(file), ..self }, is_gzipped))
     }
 
     /// The same file, which keeps the result of [`Self::text`] in place of its bytes.
-    pub async fn with_text(&self, options: &Options) -> Result<Self> {
+    pub(crate) async fn with_text(&self, options: &Options) -> Result<Self> {
         let text = self.text(options).await?;
         Ok(Self { content: Content::Text(Arc::new(text)), ..self.clone() })
     }
 
-    pub async fn text(&self, options: &Options) -> Result<Text> {
+    pub(crate) async fn text(&self, options: &Options) -> Result<Text> {
         if let Content::Text(text) = &self.content {
             return Ok(Text::clone(text));
         }

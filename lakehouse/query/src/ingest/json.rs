@@ -27,7 +27,7 @@ use crate::error::{QueryError, Result};
 
 /// Converts objects to a batch of those columns of `schema` that occur in them. Errors name the
 /// row, counted from 1, the column and the value.
-pub fn json_rows(rows: &[Box<RawValue>], schema: &SchemaRef) -> Result<RecordBatch> {
+pub(crate) fn json_rows(rows: &[Box<RawValue>], schema: &SchemaRef) -> Result<RecordBatch> {
     let objects = || {
         (1..).zip(rows).map(|(number, row)| {
             let place = Place { noun: "row", number };
@@ -40,7 +40,7 @@ pub fn json_rows(rows: &[Box<RawValue>], schema: &SchemaRef) -> Result<RecordBat
 }
 
 /// Whether a file of unknown format is meant as JSON, even if a comment or code fence spoils it.
-pub fn starts_like_json(start: &[u8]) -> bool {
+pub(crate) fn starts_like_json(start: &[u8]) -> bool {
     let lines = start.split(|byte| *byte == b'\n');
     let content = lines.skip_while(|line| matches!(line, [b'`' | b'/' | b'#', ..])).flatten();
     let mut bytes = content.filter(|byte| !byte.is_ascii_whitespace());

@@ -11,18 +11,18 @@ use crate::scan::{FILE_COLUMN, POSITION_COLUMN};
 const LISTED_NAMES_MAX: usize = 20;
 
 /// A name in lower case, without surrounding spaces, and with one space for any run of white space.
-pub fn fold(name: &str) -> String {
+pub(crate) fn fold(name: &str) -> String {
     name.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase()
 }
 
 /// The column for the `number`th of the JSON keys that differ only in letter case, counted from 1.
 /// It keeps the key's spelling, by which [`Names`] finds it for later files.
-pub fn twin_name(key: &str, number: usize) -> String {
+pub(crate) fn twin_name(key: &str, number: usize) -> String {
     format!("{key}__{number}")
 }
 
 /// Gives the columns of a file names that differ in more than letter case.
-pub struct Namer {
+pub(crate) struct Namer {
     /// All names in the file, folded, which no new name may take.
     written: HashSet<String>,
     taken: HashSet<String>,
@@ -31,13 +31,17 @@ pub struct Namer {
 }
 
 impl Namer {
-    pub fn new<'a>(written: impl Iterator<Item = &'a str>) -> Self {
+    pub(crate) fn new<'a>(written: impl Iterator<Item = &'a str>) -> Self {
         let taken = [FILE_COLUMN, POSITION_COLUMN].map(String::from).into_iter().collect();
         Self { written: written.map(fold).collect(), taken, numbers: HashMap::default() }
     }
 
     /// The name for the field at `position`, and what was wrong with the written one, if anything.
-    pub fn name(&mut self, written: &str, position: usize) -> (String, Option<&'static str>) {
+    pub(crate) fn name(
+        &mut self,
+        written: &str,
+        position: usize,
+    ) -> (String, Option<&'static str>) {
         let (stem, last, problem) = match fold(written) {
             folded if folded.is_empty() => ("column", position, "no name"),
             folded if self.taken.contains(&folded) => (written, 1, "a repeated or reserved name"),
@@ -60,7 +64,7 @@ impl Namer {
 }
 
 /// The names of a table's columns, or of a struct's fields.
-pub struct Names {
+pub(crate) struct Names {
     fields: Fields,
     exact: HashMap<String, usize>,
     /// `None` where several names fold to the same.
@@ -70,7 +74,7 @@ pub struct Names {
 }
 
 impl Names {
-    pub fn new(fields: &Fields) -> Self {
+    pub(crate) fn new(fields: &Fields) -> Self {
         let mut exact: HashMap<String, usize> = HashMap::default();
         let mut folded: HashMap<String, Option<usize>> = HashMap::default();
         for (index, field) in fields.iter().enumerate() {
@@ -90,24 +94,24 @@ impl Names {
     }
 
     /// The index of the column with exactly this name.
-    pub fn exact(&self, name: &str) -> Option<usize> {
+    pub(crate) fn exact(&self, name: &str) -> Option<usize> {
         self.exact.get(name).copied()
     }
 
     /// The index of the column that `name` means.
-    pub fn get(&self, name: &str) -> Option<usize> {
+    pub(crate) fn get(&self, name: &str) -> Option<usize> {
         let exact = self.exact.get(name).or_else(|| self.exact.get(name.trim()));
         let exact = exact.or_else(|| self.twins.get(name.trim()));
         exact.copied().or_else(|| self.folded(name))
     }
 
     /// The index of the only column that has this name in any letter case.
-    pub fn folded(&self, name: &str) -> Option<usize> {
+    pub(crate) fn folded(&self, name: &str) -> Option<usize> {
         *self.folded.get(&fold(name))?
     }
 
     /// Like [`Self::get`], with the reason if there is no such column.
-    pub fn find(&self, name: &str) -> Result<usize, String> {
+    pub(crate) fn find(&self, name: &str) -> Result<usize, String> {
         self.get(name).ok_or_else(|| {
             let names = self.fields.iter().take(LISTED_NAMES_MAX).map(|field| shown(field.name()));
             let more = if self.fields.len() > LISTED_NAMES_MAX { ", ..." } else { "" };

@@ -16,20 +16,20 @@ const SEPARATORS: &[char] = &[' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '\u{2
 
 /// The decimal mark. The other character separates thousands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mark {
+pub(crate) enum Mark {
     Point,
     Comma,
 }
 
 impl Mark {
-    pub fn character(self) -> char {
+    pub(crate) fn character(self) -> char {
         match self {
             Self::Point => '.',
             Self::Comma => ',',
         }
     }
 
-    pub fn other(self) -> Self {
+    pub(crate) fn other(self) -> Self {
         match self {
             Self::Point => Self::Comma,
             Self::Comma => Self::Point,
@@ -39,7 +39,7 @@ impl Mark {
 
 /// `unscaled` / 10^`scale`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Number {
+pub(crate) struct Number {
     /// `None` if the digits exceed an `i128`.
     pub unscaled: Option<i128>,
     pub scale: i32,
@@ -50,13 +50,13 @@ pub struct Number {
 
 impl Number {
     #[inline]
-    pub fn parse(text: &str, mark: Mark) -> Option<Self> {
+    pub(crate) fn parse(text: &str, mark: Mark) -> Option<Self> {
         Self::short(text, mark).or_else(|| Self::long(&plain(text, mark)?))
     }
 
     /// Reads the common spelling, `-123.45`, without allocating.
     #[inline]
-    pub fn short(text: &str, mark: Mark) -> Option<Self> {
+    pub(crate) fn short(text: &str, mark: Mark) -> Option<Self> {
         let (negative, bytes) = match text.as_bytes() {
             [b'-', rest @ ..] => (true, rest),
             all => (false, all),
@@ -100,7 +100,7 @@ impl Number {
 
     /// The number times 10^`scale`, if that is a whole number within an `i128`.
     #[inline]
-    pub fn rescale(&self, scale: i32) -> Option<i128> {
+    pub(crate) fn rescale(&self, scale: i32) -> Option<i128> {
         let unscaled = self.unscaled?;
         if scale == self.scale || unscaled == 0 {
             return Some(unscaled);
@@ -159,14 +159,14 @@ fn plain(text: &str, mark: Mark) -> Option<String> {
 }
 
 /// Whether the text is NaN or an infinity.
-pub fn is_not_finite(text: &str) -> bool {
+pub(crate) fn is_not_finite(text: &str) -> bool {
     let word = text.strip_prefix(['-', '+']).unwrap_or(text);
     ["nan", "inf", "infinity"].iter().any(|name| word.eq_ignore_ascii_case(name))
 }
 
 /// Whether text that reads as a number is more likely a postcode, a phone number or an IP address.
 #[inline]
-pub fn is_identifier(text: &str) -> bool {
+pub(crate) fn is_identifier(text: &str) -> bool {
     match text.as_bytes() {
         [b'0', b'0'..=b'9', ..] | [b'-' | b'+', b'0', b'0'..=b'9', ..] => true,
         [b'+', rest @ ..] => rest.len() > 6 && !rest.contains(&b'.') && !rest.contains(&b','),
@@ -176,12 +176,12 @@ pub fn is_identifier(text: &str) -> bool {
 }
 
 /// Whether a number is spelt like `12E3`, with neither a sign nor a decimal mark.
-pub fn has_bare_exponent(text: &str) -> bool {
+pub(crate) fn has_bare_exponent(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_alphanumeric()) && text.contains(['e', 'E'])
 }
 
 /// Whether the text is a number with signs around it, as in `$12`, `12 %`, `12 EUR` or `(12.50)`.
-pub fn is_amount(text: &str) -> bool {
+pub(crate) fn is_amount(text: &str) -> bool {
     let unitless = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let has_unit = text.len() - unitless.len() <= UNIT_LETTERS_MAX && unitless.ends_with(' ');
     let text = if has_unit { unitless } else { text };
@@ -190,7 +190,7 @@ pub fn is_amount(text: &str) -> bool {
 }
 
 /// The nearest float. `None` if the number is out of range, or is an integer that would change.
-pub fn float<T>(text: &str, mark: Mark) -> Option<T>
+pub(crate) fn float<T>(text: &str, mark: Mark) -> Option<T>
 where
     T: Copy + Display + FromStr + Into<f64>,
 {
@@ -208,7 +208,7 @@ where
 }
 
 /// Whether a double gives back the number as it was written.
-pub fn survives_double(text: &str, mark: Mark) -> bool {
+pub(crate) fn survives_double(text: &str, mark: Mark) -> bool {
     let Some((value, plain)) = float::<f64>(text, mark).zip(plain(text, mark)) else {
         return false;
     };

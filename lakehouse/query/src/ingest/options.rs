@@ -16,7 +16,7 @@ use crate::error::{QueryError, Result};
 /// The query string of an upload. A misspelt option is refused, since ignoring it could misread the file.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub struct Parameters {
+pub(crate) struct Parameters {
     format: Option<Format>,
     // Left out of the digest: it does not change what is written.
     #[serde(default, skip_serializing)]
@@ -49,7 +49,7 @@ pub struct Parameters {
 /// The kind of file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Format {
+pub(crate) enum Format {
     #[default]
     Csv,
     /// As an option, the same as `Jsonl`. As a result, JSON that is not one object to a line.
@@ -61,7 +61,7 @@ pub enum Format {
 
 /// Where a CSV file has its column names.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Header {
+pub(crate) enum Header {
     /// In the first row, or below a title.
     #[default]
     Detect,
@@ -72,7 +72,7 @@ pub enum Header {
 
 /// What encloses a CSV value that contains a delimiter or a line break.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Quote {
+pub(crate) enum Quote {
     Character(u8),
     /// Quotes are ordinary characters.
     Absent,
@@ -80,7 +80,7 @@ pub enum Quote {
 
 /// How a quote is written within quotes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Escape {
+pub(crate) enum Escape {
     Doubled,
     Backslash,
     /// In the text of a workbook's sheet: a backslash, which also writes line breaks as `\n` and `\r`.
@@ -89,7 +89,7 @@ pub enum Escape {
 
 /// Validated options.
 #[derive(Clone, Default)]
-pub struct Options {
+pub(crate) struct Options {
     pub(super) format: Option<Format>,
     pub(super) create: bool,
     pub(super) delimiter: Option<u8>,
@@ -115,7 +115,7 @@ pub struct Options {
 
 impl Options {
     /// Checks the values of `parameters`.
-    pub fn new(parameters: &Parameters) -> Result<Self> {
+    pub(crate) fn new(parameters: &Parameters) -> Result<Self> {
         let date_format = parameters.date_format.as_deref().map(|text| {
             let expected = "a pattern with day, month and year, such as %d/%m/%Y, and without %Z";
             DateFormat::new(text).map(Arc::new).ok_or_else(|| wrong("date_format", text, expected))

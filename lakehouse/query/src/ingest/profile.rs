@@ -16,13 +16,13 @@ const WORDS_EXAMINED_MIN: u64 = 32;
 
 /// A value, ready to be shown, and its line.
 #[derive(Clone, Debug)]
-pub struct Example {
+pub(crate) struct Example {
     pub line: u64,
     pub value: String,
 }
 
 /// The first value of some sort.
-pub type First = Option<Example>;
+pub(crate) type First = Option<Example>;
 
 #[inline]
 fn remember(first: &mut First, text: &str, line: u64) {
@@ -120,7 +120,7 @@ impl Extent {
 
 /// A summary of a column's values.
 #[derive(Clone, Default)]
-pub struct Profile {
+pub(crate) struct Profile {
     counts: [u64; KINDS.len()],
     firsts: [First; KINDS.len()],
     extents: [Extent; 2],
@@ -147,7 +147,7 @@ pub struct Profile {
 impl Profile {
     /// Adds a value that is not null.
     #[inline]
-    pub fn add(&mut self, text: &str, line: u64, format: Option<&DateFormat>) {
+    pub(crate) fn add(&mut self, text: &str, line: u64, format: Option<&DateFormat>) {
         if self.is_settled() {
             return;
         }
@@ -166,7 +166,7 @@ impl Profile {
     }
 
     /// Adds a JSON string, which may be a date but is never a number or a boolean.
-    pub fn add_string(&mut self, text: &str, line: u64, format: Option<&DateFormat>) {
+    pub(crate) fn add_string(&mut self, text: &str, line: u64, format: Option<&DateFormat>) {
         if !self.is_settled() {
             let kind = self.date(text, line, format).unwrap_or(Kind::Word);
             self.count(kind, text, line);
@@ -174,7 +174,7 @@ impl Profile {
     }
 
     /// Adds a workbook's text cell. It is like a JSON string, but people type numbers into such cells by mistake.
-    pub fn add_text_cell(&mut self, text: &str, line: u64, format: Option<&DateFormat>) {
+    pub(crate) fn add_text_cell(&mut self, text: &str, line: u64, format: Option<&DateFormat>) {
         if self.is_settled() {
             return;
         }
@@ -271,7 +271,7 @@ impl Profile {
     }
 
     /// Adds the profile of a later block.
-    pub fn merge(&mut self, later: Self) {
+    pub(crate) fn merge(&mut self, later: Self) {
         self.counts.iter_mut().zip(later.counts).for_each(|(count, more)| *count += more);
         self.extents.iter_mut().zip(later.extents).for_each(|(known, more)| known.merge(more));
         self.not_finite += later.not_finite;
@@ -289,7 +289,7 @@ impl Profile {
 
     /// The profile of a whole file with this decimal mark, as if it had points and the year first.
     /// Such profiles can be merged without taking one file's notation for another's.
-    pub fn in_standard_notation(mut self, mark: Mark) -> Self {
+    pub(crate) fn in_standard_notation(mut self, mark: Mark) -> Self {
         if mark == Mark::Comma {
             self.extents.reverse();
             self.needs_mark.reverse();
@@ -302,23 +302,23 @@ impl Profile {
     }
 
     /// Whether there are fractions such as `1.2` and `1.10`, which no program writes for numbers.
-    pub fn may_be_codes(&self, mark: Mark) -> bool {
+    pub(crate) fn may_be_codes(&self, mark: Mark) -> bool {
         let Extent { padded_scale, bare_scale, .. } = self.extents[mark as usize];
         bare_scale.is_some_and(|scale| scale < padded_scale)
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.counts == [0; KINDS.len()]
     }
 
     /// Whether all values are numbers under one decimal mark.
-    pub fn is_numeric(&self) -> bool {
+    pub(crate) fn is_numeric(&self) -> bool {
         self.counts[Kind::Number as usize] == self.counts.iter().sum::<u64>()
             && self.needs_mark.iter().any(Option::is_none)
     }
 
     /// The order of day and month, if the column's own dates show it. Fails if they show both.
-    pub fn order(&self) -> Result<Option<Order>, String> {
+    pub(crate) fn order(&self) -> Result<Option<Order>, String> {
         match &self.needs_order {
             [None, None] => Ok(None),
             // `25.03.2024` says nothing about `01/02/2024`, which another program wrote.

@@ -27,11 +27,11 @@ const FILES_IN_FLIGHT_MAX: usize = 4;
 /// The stored size of all CSV or JSON files. More would not be read twice within the default `query.timeout`.
 const TEXT_BYTES_MAX: u64 = 64 * GIB;
 
-pub type Batches = BoxStream<'static, Result<RecordBatch>>;
+pub(crate) type Batches = BoxStream<'static, Result<RecordBatch>>;
 
 /// What the rows are for.
 #[derive(Clone)]
-pub enum Goal {
+pub(crate) enum Goal {
     /// An existing table with these columns.
     Table(SchemaRef),
     NewTable,
@@ -40,7 +40,7 @@ pub enum Goal {
 }
 
 impl Goal {
-    pub fn table(&self) -> Option<&SchemaRef> {
+    pub(crate) fn table(&self) -> Option<&SchemaRef> {
         match self {
             Self::Table(schema) => Some(schema),
             Self::NewTable | Self::Query => None,
@@ -50,7 +50,7 @@ impl Goal {
 
 /// What is read of one file.
 #[derive(Clone)]
-pub struct Wanted {
+pub(crate) struct Wanted {
     pub columns: Fields,
     /// Conditions on the source's columns. Rows that fail one may be skipped.
     pub filters: Arc<[Arc<dyn PhysicalExpr>]>,
@@ -60,13 +60,13 @@ pub struct Wanted {
 }
 
 impl Wanted {
-    pub fn all_rows(columns: Fields) -> Self {
+    pub(crate) fn all_rows(columns: Fields) -> Self {
         Self { columns, filters: Arc::new([]), share: 0, shares: 1 }
     }
 }
 
 /// Converts one surveyed file.
-pub trait Reader: Send + Sync {
+pub(crate) trait Reader: Send + Sync {
     /// Batches of those wanted columns that the file has.
     fn read(self: Arc<Self>, input: Input, wanted: Wanted) -> Batches;
 
@@ -78,13 +78,13 @@ pub trait Reader: Send + Sync {
 
 /// A surveyed file.
 #[derive(Clone)]
-pub struct Part {
+pub(crate) struct Part {
     pub input: Input,
     pub reader: Arc<dyn Reader>,
 }
 
 /// What a format has found in all files.
-pub struct Surveyed {
+pub(crate) struct Surveyed {
     pub columns: Fields,
     pub parts: Vec<Part>,
     pub rows: u64,
@@ -92,7 +92,7 @@ pub struct Surveyed {
 }
 
 /// Files that have been surveyed and can be converted.
-pub struct Source {
+pub(crate) struct Source {
     pub schema: SchemaRef,
     /// The columns from this index on are in no file, only in the names of folders.
     pub first_folder_column: usize,
@@ -106,7 +106,11 @@ pub struct Source {
 
 impl Source {
     /// There is at least one input.
-    pub async fn survey(mut inputs: Vec<Input>, options: &Options, goal: &Goal) -> Result<Self> {
+    pub(crate) async fn survey(
+        mut inputs: Vec<Input>,
+        options: &Options,
+        goal: &Goal,
+    ) -> Result<Self> {
         let memory = spool::reservation(&inputs[0].runtime, "the columns of the files");
         let (format, is_gzipped) = prepare(&mut inputs, options).boxed().await?;
         options.check_format(format)?;
@@ -139,7 +143,7 @@ impl Source {
 
     /// All rows, in the order of the files. The writer matches the columns of each batch by name, so
     /// one that a file lacks is left out if the table may have a default for it.
-    pub fn rows_to_write(&self) -> Batches {
+    pub(crate) fn rows_to_write(&self) -> Batches {
         let (wanted, adds_nulls) =
             (Wanted::all_rows(self.schema.fields().clone()), !self.has_defaults);
         let parts = stream::iter(self.parts.clone());
@@ -149,7 +153,7 @@ impl Source {
 
 impl Part {
     /// Batches of the wanted columns, in their order.
-    pub fn read(&self, wanted: Wanted, adds_nulls: bool) -> Batches {
+    pub(crate) fn read(&self, wanted: Wanted, adds_nulls: bool) -> Batches {
         if let Some(object) = self.input.object.as_ref().filter(|_| wanted.share == 0) {
             object.progress.files_read.fetch_add(1, Ordering::Relaxed);
         }
@@ -234,7 +238,7 @@ fn check_text_sizes(inputs: &[Input]) -> Result<()> {
 }
 
 /// The result of `work` for each file, in their order. Among several files, empty ones are left out.
-pub fn each<T: Send + 'static>(
+pub(crate) fn each<T: Send + 'static>(
     inputs: Vec<Input>,
     work: impl Fn(Input) -> BoxFuture<'static, Result<T>> + Send + 'static,
 ) -> BoxStream<'static, Result<(Input, T)>> {
@@ -258,7 +262,7 @@ impl Detected {
 }
 
 /// The error for more than [`COLUMNS_MAX`] columns.
-pub fn too_wide() -> QueryError {
+pub(crate) fn too_wide() -> QueryError {
     ErrorKind::LimitExceeded
         .error(format!("there are more than {COLUMNS_MAX} columns; split them among tables"))
 }

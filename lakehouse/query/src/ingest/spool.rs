@@ -14,7 +14,7 @@ use nilas_base::{KIB, MIB};
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// Bytes that are read or written at a time.
-pub const BUFFER_BYTES: u64 = MIB;
+pub(crate) const BUFFER_BYTES: u64 = MIB;
 /// Bytes from which a file's format and encoding are recognised.
 const START_BYTES: u64 = KIB;
 /// Eight blocks may be in work, and a byte of text may become 16 in a batch. This leaves the
@@ -25,7 +25,7 @@ const SPILL_LIMIT_MARK: &str = "max_temp_directory_size";
 
 /// A complete temporary file, read by position from any thread.
 #[derive(Clone)]
-pub struct Spool {
+pub(crate) struct Spool {
     pub file: Arc<File>,
     pub length: u64,
     /// Where the content starts: after the byte order mark, if there is one.
@@ -37,30 +37,30 @@ pub struct Spool {
 
 impl Spool {
     /// Up to `bytes_max` bytes from `offset`.
-    pub fn read(&self, offset: u64, bytes_max: u64) -> Result<Vec<u8>> {
+    pub(crate) fn read(&self, offset: u64, bytes_max: u64) -> Result<Vec<u8>> {
         let mut bytes = vec![0; bytes_max.min(self.length.saturating_sub(offset)) as usize];
         self.file.read_exact_at(&mut bytes, offset).map_err(disk_error)?;
         Ok(bytes)
     }
 
     /// The first bytes of the content.
-    pub fn start(&self) -> Result<Vec<u8>> {
+    pub(crate) fn start(&self) -> Result<Vec<u8>> {
         self.read(self.offset, START_BYTES)
     }
 
     /// See [`block_bytes`].
-    pub fn block_bytes(&self) -> u64 {
+    pub(crate) fn block_bytes(&self) -> u64 {
         block_bytes(&self.runtime)
     }
 
     /// An empty share of the query's memory.
-    pub fn reservation(&self) -> MemoryReservation {
+    pub(crate) fn reservation(&self) -> MemoryReservation {
         reservation(&self.runtime, "the file's rows")
     }
 }
 
 /// The most memory that the query can get.
-pub fn memory_bytes(runtime: &RuntimeEnv) -> u64 {
+pub(crate) fn memory_bytes(runtime: &RuntimeEnv) -> u64 {
     match runtime.memory_pool.memory_limit() {
         MemoryLimit::Finite(bytes) => bytes as u64,
         _ => u64::MAX,
@@ -68,23 +68,23 @@ pub fn memory_bytes(runtime: &RuntimeEnv) -> u64 {
 }
 
 /// The amount of text that becomes one batch. It shrinks if the query has little memory.
-pub fn block_bytes(runtime: &RuntimeEnv) -> u64 {
+pub(crate) fn block_bytes(runtime: &RuntimeEnv) -> u64 {
     (memory_bytes(runtime) / BLOCKS_PER_QUERY).clamp(KIB, MIB)
 }
 
 /// An empty share of the query's memory. Errors name `purpose`.
-pub fn reservation(runtime: &RuntimeEnv, purpose: &str) -> MemoryReservation {
+pub(crate) fn reservation(runtime: &RuntimeEnv, purpose: &str) -> MemoryReservation {
     MemoryConsumer::new(purpose).register(&runtime.memory_pool)
 }
 
 /// A temporary file that is still growing.
-pub struct SpoolWriter {
+pub(crate) struct SpoolWriter {
     writer: Box<dyn SpillWriter>,
     spool: Spool,
 }
 
 impl SpoolWriter {
-    pub fn new(runtime: &Arc<RuntimeEnv>) -> Result<Self> {
+    pub(crate) fn new(runtime: &Arc<RuntimeEnv>) -> Result<Self> {
         let spill = runtime.disk_manager.create_tmp_file("upload").map_err(disk_error)?;
         let path = spill.path().ok_or_else(|| disk_error("it is not a local file"))?;
         let file = Arc::new(File::open(path).map_err(disk_error)?);
@@ -97,17 +97,17 @@ impl SpoolWriter {
     }
 
     /// The bytes written so far.
-    pub fn length(&self) -> u64 {
+    pub(crate) fn length(&self) -> u64 {
         self.spool.length
     }
 
     /// Appends to the page cache on the calling thread, as DataFusion's operators do when they spill.
-    pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
+    pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.spool.length += bytes.len() as u64;
         self.writer.write_all(bytes).map_err(write_error)
     }
 
-    pub fn finish(mut self) -> Result<Spool> {
+    pub(crate) fn finish(mut self) -> Result<Spool> {
         self.writer.finish().map_err(disk_error)?;
         Ok(self.spool)
     }
@@ -123,7 +123,7 @@ fn write_error(error: io::Error) -> QueryError {
     )
 }
 
-pub fn disk_error(error: impl std::fmt::Display) -> QueryError {
+pub(crate) fn disk_error(error: impl std::fmt::Display) -> QueryError {
     ErrorKind::Internal
         .error(format!("the upload's temporary file failed ({error}); check query.spill_path"))
 }

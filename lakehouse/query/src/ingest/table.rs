@@ -33,13 +33,13 @@ const PARQUET_COLUMN_BYTES: u64 = 8 * MIB;
 
 /// The result of `read_parquet`, `read_csv` or `read_json`.
 #[derive(Clone)]
-pub struct FilesTable {
+pub(crate) struct FilesTable {
     location: String,
     source: Arc<Source>,
 }
 
 impl FilesTable {
-    pub fn new(location: &str, source: Source) -> Self {
+    pub(crate) fn new(location: &str, source: Source) -> Self {
         Self { location: location.to_owned(), source: Arc::new(source) }
     }
 

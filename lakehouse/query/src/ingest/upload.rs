@@ -21,7 +21,7 @@ use crate::service::Query;
 const SUSPICIOUS_EXPANSION: u64 = 64;
 
 /// A request's body.
-pub struct Body {
+pub(crate) struct Body {
     /// Its bytes.
     pub chunks: BoxStream<'static, Result<Bytes>>,
     /// Its announced length, if any.
@@ -29,7 +29,7 @@ pub struct Body {
 }
 
 /// Stores the body. The digest is of the options and, if the request has an idempotency key, the bytes.
-pub async fn receive(
+pub(crate) async fn receive(
     query: &Query,
     mut body: Body,
     options: &Options,
@@ -59,7 +59,7 @@ pub async fn receive(
     Ok((writer.finish()?, digest.finalize().into()))
 }
 
-pub fn gunzip(source: &Spool, bytes_max: u64, stop: &Stop) -> Result<Spool> {
+pub(crate) fn gunzip(source: &Spool, bytes_max: u64, stop: &Stop) -> Result<Spool> {
     let trailer = source.read(source.length.saturating_sub(4), 4)?;
     let stated_bytes = trailer.try_into().map_or(0, u32::from_le_bytes);
     let refused_after = match u64::from(stated_bytes) > bytes_max {
@@ -86,10 +86,10 @@ pub fn gunzip(source: &Spool, bytes_max: u64, stop: &Stop) -> Result<Spool> {
 
 /// Tells work on a blocking thread that its request has ended.
 #[derive(Default)]
-pub struct Stop(CancellationToken);
+pub(crate) struct Stop(CancellationToken);
 
 impl Stop {
-    pub fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         if self.0.is_cancelled() {
             return Err(ErrorKind::Cancelled.error("the upload was cancelled"));
         }
@@ -98,7 +98,7 @@ impl Stop {
 }
 
 /// Starts `work` on a blocking thread at once. Dropping the future makes its [`Stop::check`] fail.
-pub fn blocking<T, W>(work: W) -> impl Future<Output = Result<T>> + Send
+pub(crate) fn blocking<T, W>(work: W) -> impl Future<Output = Result<T>> + Send
 where
     T: Send + 'static,
     W: FnOnce(&Stop) -> Result<T> + Send + 'static,
@@ -116,7 +116,7 @@ where
 }
 
 /// The error for something that exceeds `query.upload_bytes`.
-pub fn too_large(what: &str, bytes_max: u64) -> QueryError {
+pub(crate) fn too_large(what: &str, bytes_max: u64) -> QueryError {
     ErrorKind::LimitExceeded.error(format!(
         "{what} is larger than query.upload_bytes ({bytes_max} bytes); split the file, raise the \
          setting, or load it with Trino or Spark (see nilas connect)"

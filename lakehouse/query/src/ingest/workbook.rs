@@ -10,7 +10,7 @@ mod sheet;
 
 use calamine::{DataRef, Reader, Sheet, SheetType, SheetVisible};
 
-pub use self::area::Area;
+pub(crate) use self::area::Area;
 use self::package::{Package, unreadable};
 use super::input::Text;
 use super::names::fold;
@@ -28,12 +28,12 @@ const COMPOUND_MAGIC: &[u8] = b"\xd0\xcf\x11\xe0";
 const LISTED_SHEETS_MAX: usize = 30;
 
 /// Whether a file with these first bytes may be a workbook.
-pub fn has_magic(start: &[u8]) -> bool {
+pub(crate) fn has_magic(start: &[u8]) -> bool {
     start.starts_with(ZIP_MAGIC) || start.starts_with(COMPOUND_MAGIC)
 }
 
 /// The options with which the result of [`to_text`] is read.
-pub fn csv_options(options: &Options) -> Options {
+pub(crate) fn csv_options(options: &Options) -> Options {
     Options {
         format: Some(Format::Xlsx),
         delimiter: Some(b','),
@@ -45,7 +45,12 @@ pub fn csv_options(options: &Options) -> Options {
 }
 
 /// Converts the sheet that `options` select. `bytes_max` limits both the unpacked workbook and the result.
-pub fn to_text(file: &Spool, options: &Options, bytes_max: u64, stop: &Stop) -> Result<Text> {
+pub(crate) fn to_text(
+    file: &Spool,
+    options: &Options,
+    bytes_max: u64,
+    stop: &Stop,
+) -> Result<Text> {
     if options.format.is_some_and(|format| format != Format::Xlsx) {
         return Err(invalid(
             "the file is a ZIP archive or an Excel workbook, not CSV or JSON; unpack it, or read \

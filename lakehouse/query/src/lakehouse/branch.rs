@@ -11,12 +11,12 @@ use crate::error::{ErrorKind, Result};
 
 impl Table {
     /// The name of the branch that is read and written.
-    pub fn branch(&self) -> &str {
+    pub(crate) fn branch(&self) -> &str {
         self.branch.as_deref().unwrap_or(MAIN_BRANCH)
     }
 
     /// The ID of [`Table::head`].
-    pub fn head_id(&self) -> Option<i64> {
+    pub(crate) fn head_id(&self) -> Option<i64> {
         match &self.branch {
             Some(name) => self.refs.get(name).map(|reference| reference.snapshot_id),
             None => self.metadata.current_snapshot_id(),
@@ -24,26 +24,26 @@ impl Table {
     }
 
     /// The branch's latest snapshot, if it has one.
-    pub fn head(&self) -> Option<&SnapshotRef> {
+    pub(crate) fn head(&self) -> Option<&SnapshotRef> {
         self.metadata.snapshot_by_id(self.head_id()?)
     }
 
     /// The same version of the table on a branch, which need not exist yet.
-    pub fn on_branch(&self, name: &str) -> Table {
+    pub(crate) fn on_branch(&self, name: &str) -> Table {
         let mut table = self.clone();
         table.branch = (name != MAIN_BRANCH).then(|| name.to_owned());
         table
     }
 
     /// The same for a branch that must exist. Without a name, the table stays on its branch.
-    pub fn on_existing_branch(self: Arc<Self>, name: Option<&str>) -> Result<Arc<Table>> {
+    pub(crate) fn on_existing_branch(self: Arc<Self>, name: Option<&str>) -> Result<Arc<Table>> {
         let Some(name) = name.filter(|name| *name != self.branch()) else { return Ok(self) };
         self.check_branch(name)?;
         Ok(Arc::new(self.on_branch(name)))
     }
 
     /// Fails unless the table has this branch. Even an empty table has `main`.
-    pub fn check_branch(&self, name: &str) -> Result<()> {
+    pub(crate) fn check_branch(&self, name: &str) -> Result<()> {
         match self.refs.get(name) {
             _ if name == MAIN_BRANCH => Ok(()),
             Some(reference) if reference.is_branch() => Ok(()),
@@ -58,7 +58,7 @@ impl Table {
     }
 
     /// A branch at another snapshot. Setting a branch also sets its retention, so that is repeated.
-    pub fn moved_branch(&self, name: &str, snapshot_id: i64) -> SnapshotReference {
+    pub(crate) fn moved_branch(&self, name: &str, snapshot_id: i64) -> SnapshotReference {
         let retention = self.refs.get(name).map(|reference| reference.retention.clone());
         SnapshotReference::new(
             snapshot_id,
@@ -70,7 +70,7 @@ impl Table {
 impl Lakehouse {
     /// Splits `table@branch` in a request that is not SQL. There, `@` can also be part of a table's name, so the name
     /// is split only if no table has all of it and one has its first part.
-    pub async fn split_branch(
+    pub(crate) async fn split_branch(
         &self,
         caller: &Caller,
         name: &TableName,

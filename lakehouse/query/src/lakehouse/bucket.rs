@@ -19,7 +19,7 @@ use crate::error::{ErrorKind, QueryError, Result};
 
 /// One bucket as one caller reaches it.
 #[derive(Clone)]
-pub struct Bucket {
+pub(crate) struct Bucket {
     name: Arc<str>,
     pub(super) key: Arc<NodeKey>,
     pub(super) store: TableStore,
@@ -27,7 +27,7 @@ pub struct Bucket {
 
 impl Lakehouse {
     /// Fails for a bearer token: a catalog vouches for it only at the tables that it may load.
-    pub fn bucket(&self, caller: &Caller, name: &str) -> Result<Bucket> {
+    pub(crate) fn bucket(&self, caller: &Caller, name: &str) -> Result<Bucket> {
         let Credential::Node(key) = &caller.credential else {
             return Err(ErrorKind::Forbidden.error(
                 "files in a bucket can be used only with one of the node's access keys; a bearer \
@@ -41,12 +41,12 @@ impl Lakehouse {
 
 impl Bucket {
     /// The URL of a key.
-    pub fn url(&self, key: &str) -> String {
+    pub(crate) fn url(&self, key: &str) -> String {
         format!("s3://{}/{key}", self.name)
     }
 
     /// The object with exactly this key, if there is one.
-    pub async fn head(&self, key: &str) -> Result<Option<ObjectMeta>> {
+    pub(crate) async fn head(&self, key: &str) -> Result<Option<ObjectMeta>> {
         let (client, path) = self.client(key, key)?;
         match client.head(&path).await {
             Ok(meta) => Ok(Some(meta)),
@@ -56,7 +56,7 @@ impl Bucket {
     }
 
     /// One page of the objects whose keys start with `prefix`.
-    pub async fn list(
+    pub(crate) async fn list(
         &self,
         prefix: &str,
         options: PaginatedListOptions,
@@ -68,7 +68,7 @@ impl Bucket {
     }
 
     /// Exactly this range of the version that was listed.
-    pub async fn read(&self, object: &ObjectMeta, range: Range<u64>) -> Result<Bytes> {
+    pub(crate) async fn read(&self, object: &ObjectMeta, range: Range<u64>) -> Result<Bytes> {
         if range.is_empty() {
             return Ok(Bytes::new());
         }

@@ -24,7 +24,7 @@ pub(super) const ENTRY_OVERHEAD_BYTES: usize = 256;
 
 /// A cache's counters since the start, and its present size.
 #[derive(Clone, Copy, Debug)]
-pub struct CacheStatistics {
+pub(crate) struct CacheStatistics {
     /// `table`, `manifest`, `footer`, `file`, `search` or `column`.
     pub name: &'static str,
     /// Lookups that made no request.

@@ -20,7 +20,7 @@ use crate::error::{ErrorKind, QueryError, Result};
 
 /// What to do with a namespace.
 #[derive(Clone, Copy)]
-pub enum NamespaceChange<'a> {
+pub(crate) enum NamespaceChange<'a> {
     /// Creates it with these properties. One that exists is a `Conflict`.
     Create(&'a [(&'a str, String)]),
     /// Drops it, if it is empty. One that is missing is `NotFound`.
@@ -30,7 +30,7 @@ pub enum NamespaceChange<'a> {
 /// The catalog's response to a commit. A gateway that repeats requests can turn the response to a commit that was
 /// applied into any error, so only the table's history shows that it was not.
 #[derive(Debug)]
-pub enum CommitOutcome {
+pub(crate) enum CommitOutcome {
     /// It was applied.
     Committed,
     /// The catalog responded with 409.
@@ -41,7 +41,7 @@ pub enum CommitOutcome {
 
 /// A commit that ended in an error other than a conflict.
 #[derive(Debug)]
-pub struct CommitFailure {
+pub(crate) struct CommitFailure {
     /// What to tell the caller.
     pub error: QueryError,
     /// Whether it may still be applied after the table has been seen without it.
@@ -52,7 +52,7 @@ pub struct CommitFailure {
 
 impl CommitOutcome {
     /// The outcome of a commit that [`Lakehouse::commit`] could not send.
-    pub fn unsent(error: QueryError) -> Self {
+    pub(crate) fn unsent(error: QueryError) -> Self {
         let may_repeat = error.kind == ErrorKind::Unavailable;
         Self::Failed(CommitFailure { error, may_arrive_later: false, may_repeat })
     }
@@ -60,7 +60,7 @@ impl CommitOutcome {
 
 impl Lakehouse {
     /// Creates or drops a namespace.
-    pub async fn change_namespace(
+    pub(crate) async fn change_namespace(
         &self,
         caller: &Caller,
         catalog: &str,
@@ -87,7 +87,7 @@ impl Lakehouse {
     }
 
     /// Removes a table from its catalog, and asks that its files are kept. One that is missing is `NotFound`.
-    pub async fn drop_table(&self, caller: &Caller, name: &TableName) -> Result<()> {
+    pub(crate) async fn drop_table(&self, caller: &Caller, name: &TableName) -> Result<()> {
         check_mode(caller, Access::Admin)?;
         let entry = self.entry(caller, name, Freshness::Revalidate).await;
         let is_built_in = entry.as_ref().is_ok_and(|entry| entry.tables_endpoint.is_some());
@@ -110,7 +110,11 @@ impl Lakehouse {
     }
 
     /// Has the catalog drop a table and delete its files. The caller has loaded the table for a change.
-    pub async fn drop_and_purge_table(&self, caller: &Caller, name: &TableName) -> Result<()> {
+    pub(crate) async fn drop_and_purge_table(
+        &self,
+        caller: &Caller,
+        name: &TableName,
+    ) -> Result<()> {
         check_mode(caller, Access::Admin)?;
         let catalog = self.catalogs.open(caller, &name.catalog).await?;
         let mut request = table_request(&catalog, name).await?;
@@ -120,7 +124,7 @@ impl Lakehouse {
     }
 
     /// Sends a commit, which also asserts the UUID of an existing table. After an error it has not been sent.
-    pub async fn commit(
+    pub(crate) async fn commit(
         &self,
         caller: &Caller,
         table: &Table,

@@ -118,11 +118,11 @@ impl ColumnCache {
     }
 
     /// Does not count as a use.
-    pub fn contains(&self, key: &ChunkKey) -> bool {
+    pub(crate) fn contains(&self, key: &ChunkKey) -> bool {
         self.locked(|state| state.entries.get(key).is_some_and(|entry| self.is_fresh(entry)))
     }
 
-    pub fn get<T: Send + Sync + 'static>(&self, key: &ChunkKey) -> Option<Arc<T>> {
+    pub(crate) fn get<T: Send + Sync + 'static>(&self, key: &ChunkKey) -> Option<Arc<T>> {
         self.locked(|state| {
             let entry = state.entries.get_mut(key)?;
             if !self.is_fresh(entry) {
@@ -141,7 +141,7 @@ impl ColumnCache {
     }
 
     /// Records that a scan has decoded this share of a chunk's rows.
-    pub fn record_read(&self, key: &ChunkKey, share: f32) {
+    pub(crate) fn record_read(&self, key: &ChunkKey, share: f32) {
         self.locked(|state| {
             state.tick += 1;
             let last_read = state.tick;
@@ -152,7 +152,7 @@ impl ColumnCache {
     }
 
     /// `None` unless the chunk is to be admitted.
-    pub fn begin_fill(self: &Arc<Self>, key: ChunkKey) -> Option<Fill> {
+    pub(crate) fn begin_fill(self: &Arc<Self>, key: ChunkKey) -> Option<Fill> {
         let history = self.locked(|state| {
             let history = *state.history(&key);
             if history.reads < 1.0 || history.is_claimed || state.entries.contains_key(&key) {
@@ -188,7 +188,7 @@ impl ColumnCache {
     }
 
     /// Counts the chunks that a scan takes from the cache, and those that it decodes.
-    pub fn count(&self, hits: usize, misses: usize) {
+    pub(crate) fn count(&self, hits: usize, misses: usize) {
         self.locked(|state| {
             state.counters.hits.fetch_add(hits as u64, Relaxed);
             state.counters.misses.fetch_add(misses as u64, Relaxed);
@@ -252,12 +252,12 @@ pub(crate) struct Fill {
 
 impl Fill {
     /// Whether the process can afford a copy of `bytes`, before [`Fill::grow`] decides on keeping it.
-    pub fn could_hold(&self, bytes: usize) -> bool {
+    pub(crate) fn could_hold(&self, bytes: usize) -> bool {
         self.bytes + bytes <= memory::cache_room_bytes()
     }
 
     /// Takes more room, or returns false.
-    pub fn grow(&mut self, bytes: usize) -> bool {
+    pub(crate) fn grow(&mut self, bytes: usize) -> bool {
         self.cache.locked(|state| {
             let Some(victims) = state.victims(bytes, self.cache.limit_bytes(), self.history) else {
                 // The next scan does not copy this much in vain again.
@@ -271,7 +271,7 @@ impl Fill {
         })
     }
 
-    pub fn finish<T: Send + Sync + 'static>(mut self, value: T) {
+    pub(crate) fn finish<T: Send + Sync + 'static>(mut self, value: T) {
         self.cache.locked(|state| {
             if state.entries.contains_key(&self.key) {
                 return;

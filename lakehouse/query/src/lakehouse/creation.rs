@@ -19,7 +19,7 @@ use crate::caller::Caller;
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// In a commit, the ID of the schema, partition spec or sort order that the same commit adds.
-pub const LAST_ADDED: i32 = -1;
+pub(crate) const LAST_ADDED: i32 = -1;
 /// The table property that marks a table as the result of one request to create it.
 const CREATION_ID: &str = "nilas.creation-id";
 /// How catalogs refuse `stage-create`. If a 400 has another cause, the request without it gets the same.
@@ -29,7 +29,7 @@ const FOLDER_NAME_CHARS_MAX: usize = 64;
 
 impl Lakehouse {
     /// Creates an empty table. One that exists is a `Conflict`, and a missing namespace is `NotFound`.
-    pub async fn create_table(
+    pub(crate) async fn create_table(
         &self,
         caller: &Caller,
         name: &TableName,
@@ -60,7 +60,7 @@ impl Lakehouse {
 
     /// Stages a table, with the errors of [`Self::create_table`]. Returns none if the catalog cannot, and the caller
     /// may create the table at once instead.
-    pub async fn stage_table(
+    pub(crate) async fn stage_table(
         &self,
         caller: &Caller,
         name: &TableName,
@@ -89,7 +89,11 @@ impl Lakehouse {
     ///
     /// SeaweedFS applies this commit to whichever table was staged last under the name, and the schema and the
     /// partition spec may then get other IDs. A snapshot in the same commit would refer to the wrong ones.
-    pub async fn publish_table(&self, caller: &Caller, staged: &Table) -> Result<Arc<Table>> {
+    pub(crate) async fn publish_table(
+        &self,
+        caller: &Caller,
+        staged: &Table,
+    ) -> Result<Arc<Table>> {
         let (name, updates) = (&staged.name, definition(&staged.metadata));
         let send =
             || self.commit(caller, staged, vec![TableRequirement::NotExist], updates.clone());

@@ -19,7 +19,7 @@ use crate::error::Result;
 const UNIT_BYTES: u64 = 256;
 
 /// The SHA-256 of a value, for keys that must not collide.
-pub fn digest(value: impl Hash) -> [u8; 32] {
+pub(crate) fn digest(value: impl Hash) -> [u8; 32] {
     struct Writer(Sha256);
     impl Hasher for Writer {
         fn write(&mut self, bytes: &[u8]) {
@@ -88,7 +88,7 @@ impl DerivedCache {
 impl Table {
     /// The `T` that is cached for this table under `key`, or else the value of `load`, which also returns its heap
     /// size. The caller must first check with [`Table::permit`] every file that the value is derived from.
-    pub async fn cached<T: Any + Send + Sync>(
+    pub(crate) async fn cached<T: Any + Send + Sync>(
         &self,
         key: impl Hash,
         load: impl Future<Output = Result<(T, usize)>> + Send,
@@ -104,7 +104,7 @@ impl Table {
     }
 
     /// [`Table::cached`] without the load.
-    pub async fn find_cached<T: Any + Send + Sync>(&self, key: impl Hash) -> Option<Arc<T>> {
+    pub(crate) async fn find_cached<T: Any + Send + Sync>(&self, key: impl Hash) -> Option<Arc<T>> {
         let key = self.derived_key::<T>(key);
         self.derived_cache().find(&key).await.map(downcast)
     }

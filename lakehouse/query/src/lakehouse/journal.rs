@@ -20,7 +20,7 @@ const FILES_PER_REQUEST_MAX: usize = 5000;
 /// A snapshot, a file, a table or a view, and what was done with it.
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct JournalEntry {
+pub(crate) struct JournalEntry {
     pub time_ms: i64,
     pub action: String,
     pub namespace: Vec<String>,
@@ -36,14 +36,14 @@ pub struct JournalEntry {
 /// Newest first.
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct JournalPage {
+pub(crate) struct JournalPage {
     pub entries: Vec<JournalEntry>,
     pub next_page_token: Option<String>,
 }
 
 impl TableName {
     /// Whether this is `nilas_sys.journal`, which no catalog stores.
-    pub fn is_journal(&self) -> bool {
+    pub(crate) fn is_journal(&self) -> bool {
         self.namespace == [SYSTEM_NAMESPACE] && self.table == "journal"
     }
 }

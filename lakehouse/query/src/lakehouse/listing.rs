@@ -22,7 +22,7 @@ const REQUESTS_IN_FLIGHT_MAX: usize = 8;
 
 /// What a name in a namespace stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RelationKind {
+pub(crate) enum RelationKind {
     /// An Iceberg table.
     Table,
     /// An Iceberg view, in any dialect.
@@ -51,12 +51,16 @@ struct Names {
 
 impl Lakehouse {
     /// The namespaces of a catalog at every depth that the caller may see, sorted.
-    pub async fn namespaces(&self, caller: &Caller, catalog: &str) -> Result<Vec<Vec<String>>> {
+    pub(crate) async fn namespaces(
+        &self,
+        caller: &Caller,
+        catalog: &str,
+    ) -> Result<Vec<Vec<String>>> {
         self.namespaces_where(caller, catalog, |_| Ok(true)).await
     }
 
     /// Those that are also `wanted`. A key for only some locations sees those in which it may load a table or view.
-    pub async fn namespaces_where(
+    pub(crate) async fn namespaces_where(
         &self,
         caller: &Caller,
         catalog: &str,
@@ -72,7 +76,7 @@ impl Lakehouse {
     }
 
     /// The properties of a namespace, as a JSON object. One that the caller does not see is `NotFound`.
-    pub async fn namespace_properties(
+    pub(crate) async fn namespace_properties(
         &self,
         caller: &Caller,
         catalog: &str,
@@ -103,7 +107,7 @@ impl Lakehouse {
     }
 
     /// The tables of a namespace that the caller may load, sorted.
-    pub async fn tables(
+    pub(crate) async fn tables(
         &self,
         caller: &Caller,
         catalog: &str,
@@ -113,7 +117,7 @@ impl Lakehouse {
     }
 
     /// The same for views. A catalog that does not support views has none.
-    pub async fn views(
+    pub(crate) async fn views(
         &self,
         caller: &Caller,
         catalog: &str,
@@ -123,7 +127,7 @@ impl Lakehouse {
     }
 
     /// The wanted tables and views of the wanted namespaces that the caller may load. No others are loaded.
-    pub async fn relations_where(
+    pub(crate) async fn relations_where(
         &self,
         caller: &Caller,
         catalog: &str,
@@ -215,7 +219,7 @@ impl Lakehouse {
 }
 
 /// A listing continues without a table that cannot be loaded, unless the caller's credentials have been refused.
-pub fn unless_unreadable<T>(loaded: Result<T>) -> Result<Option<T>> {
+pub(crate) fn unless_unreadable<T>(loaded: Result<T>) -> Result<Option<T>> {
     match loaded {
         Err(error) if matches!(error.kind, ErrorKind::Unauthenticated | ErrorKind::Cancelled) => {
             Err(error)
@@ -225,7 +229,7 @@ pub fn unless_unreadable<T>(loaded: Result<T>) -> Result<Option<T>> {
 }
 
 /// A listing leaves out what the caller may not see, and what was dropped while it ran.
-pub fn unless_hidden<T>(result: Result<T>) -> Result<Option<T>> {
+pub(crate) fn unless_hidden<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(error) if matches!(error.kind, ErrorKind::Forbidden | ErrorKind::NotFound) => Ok(None),
         other => other.map(Some),

@@ -12,7 +12,7 @@ use iceberg::spec::{
 use nilas_iceberg::fault::Fault;
 use nilas_iceberg::manifest::read_records;
 
-pub use self::list::ManifestList;
+pub(crate) use self::list::ManifestList;
 use self::record::{Decoded, Key, Record, bytes, integer, text};
 use super::metadata::ParsedMetadata;
 use super::schema_history::FieldTypes;

@@ -13,7 +13,7 @@ const NAME_BYTES_MAX: usize = 2048;
 
 /// A table's complete name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct TableName {
+pub(crate) struct TableName {
     /// The name of a `[[catalog]]`.
     pub catalog: String,
     /// The namespace's levels, outermost first.
@@ -24,7 +24,7 @@ pub struct TableName {
 
 /// What a request gives for names without a catalog or a namespace.
 #[derive(Clone, Debug, Default)]
-pub struct NameDefaults {
+pub(crate) struct NameDefaults {
     /// The catalog.
     pub catalog: Option<String>,
     /// The namespace, with dots between its levels.
@@ -46,17 +46,25 @@ impl fmt::Display for TableName {
 
 impl Lakehouse {
     /// Completes `table`, `namespace.table` or `catalog.namespace.table`.
-    pub fn table_name(&self, parts: &[String], defaults: &NameDefaults) -> Result<TableName> {
+    pub(crate) fn table_name(
+        &self,
+        parts: &[String],
+        defaults: &NameDefaults,
+    ) -> Result<TableName> {
         table_name(&self.catalogs(), parts, defaults)
     }
 
     /// The same for a name in a URL. Letter case is kept, and a part in double quotes may contain dots.
-    pub fn parse_table_name(&self, dotted: &str, defaults: &NameDefaults) -> Result<TableName> {
+    pub(crate) fn parse_table_name(
+        &self,
+        dotted: &str,
+        defaults: &NameDefaults,
+    ) -> Result<TableName> {
         self.table_name(&split(dotted)?, defaults)
     }
 
     /// Completes `namespace` or `catalog.namespace` to a catalog and levels. No parts mean the default namespace.
-    pub fn namespace_name(
+    pub(crate) fn namespace_name(
         &self,
         parts: &[String],
         defaults: &NameDefaults,

@@ -19,7 +19,7 @@ const METADATA_FILES_MAX: usize = 100;
 const METADATA_ENDINGS: [&str; 3] = [".metadata.json", ".metadata.json.gz", "-m0.avro"];
 
 /// A key that was free, and that the caller may write.
-pub struct NewFile {
+pub(crate) struct NewFile {
     bucket: Bucket,
     key: String,
 }
@@ -39,7 +39,12 @@ pub(super) fn reserved_paths(config: &Config) -> Vec<String> {
 
 impl Lakehouse {
     /// Checks that the caller may create an object. Nothing is written yet.
-    pub async fn new_file(&self, caller: &Caller, bucket_name: &str, key: &str) -> Result<NewFile> {
+    pub(crate) async fn new_file(
+        &self,
+        caller: &Caller,
+        bucket_name: &str,
+        key: &str,
+    ) -> Result<NewFile> {
         let bucket = self.bucket(caller, bucket_name)?;
         // Some origins take a backslash for a slash.
         if key.len() > KEY_BYTES_MAX || key.contains('\\') {
@@ -67,7 +72,7 @@ impl Lakehouse {
 
 impl NewFile {
     /// Fails if the key has been taken.
-    pub async fn check_absent(&self) -> Result<()> {
+    pub(crate) async fn check_absent(&self) -> Result<()> {
         match self.bucket.head(&self.key).await? {
             Some(_) => Err(self.taken()),
             None => Ok(()),
@@ -75,7 +80,7 @@ impl NewFile {
     }
 
     /// Creates the file in one request.
-    pub async fn put(&self, content: Vec<u8>) -> Result<()> {
+    pub(crate) async fn put(&self, content: Vec<u8>) -> Result<()> {
         let (client, path) = self.bucket.client(&self.key, &self.key)?;
         match client.put_opts(&path, content.into(), PutMode::Create.into()).await {
             Ok(_) => Ok(()),
@@ -85,7 +90,7 @@ impl NewFile {
     }
 
     /// Starts an upload in parts. The file appears only when that is completed, which fails if the key is taken.
-    pub async fn start_upload(&self) -> Result<Box<dyn MultipartUpload>> {
+    pub(crate) async fn start_upload(&self) -> Result<Box<dyn MultipartUpload>> {
         let store = self.bucket.store.create_only();
         Ok(store.put_multipart(&store.path(&self.bucket.url(&self.key))?).await?)
     }

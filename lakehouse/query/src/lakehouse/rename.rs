@@ -16,7 +16,7 @@ use crate::error::{ErrorKind, Result};
 
 impl Lakehouse {
     /// Renames a table. A missing table or namespace is `NotFound`, and a name that is taken a `Conflict`.
-    pub async fn rename_table(
+    pub(crate) async fn rename_table(
         &self,
         caller: &Caller,
         from: &TableName,

@@ -19,10 +19,10 @@ const ANY_TYPE: &[PrimitiveType] = &[
 ];
 
 /// The primitive types of each field ID, newest first.
-pub struct FieldTypes(HashMap<i32, Vec<PrimitiveType>>);
+pub(crate) struct FieldTypes(HashMap<i32, Vec<PrimitiveType>>);
 
 /// A table's schemas: the current one, and then the others from new to old.
-pub fn schemas_newest_first(metadata: &TableMetadata) -> Vec<&SchemaRef> {
+pub(crate) fn schemas_newest_first(metadata: &TableMetadata) -> Vec<&SchemaRef> {
     let mut schemas: Vec<_> = metadata.schemas_iter().collect();
     schemas.sort_by_key(|schema| {
         let id = schema.schema_id();
@@ -56,7 +56,7 @@ impl FieldTypes {
     }
 
     /// The types that values of a partition field may have, newest first. There is at least one.
-    pub fn of_partition(&self, field: &PartitionField) -> &[PrimitiveType] {
+    pub(crate) fn of_partition(&self, field: &PartitionField) -> &[PrimitiveType] {
         match field.transform {
             Transform::Bucket(_) | Transform::Year | Transform::Month | Transform::Hour => {
                 &[PrimitiveType::Int]
@@ -83,7 +83,10 @@ impl FieldTypes {
 }
 
 /// `value` as a value of `primitive`, if it is one or can be promoted to one.
-pub fn promote(value: &PrimitiveLiteral, primitive: &PrimitiveType) -> Option<PrimitiveLiteral> {
+pub(crate) fn promote(
+    value: &PrimitiveLiteral,
+    primitive: &PrimitiveType,
+) -> Option<PrimitiveLiteral> {
     match (value, primitive) {
         (PrimitiveLiteral::Int(value), PrimitiveType::Long) => {
             Some(PrimitiveLiteral::Long((*value).into()))
@@ -100,7 +103,7 @@ pub fn promote(value: &PrimitiveLiteral, primitive: &PrimitiveType) -> Option<Pr
 
 /// A partition field's name as the Iceberg libraries escape it for Avro. They leave letters outside ASCII as
 /// they are, which not every Avro reader accepts.
-pub fn avro_name(name: &str) -> String {
+pub(crate) fn avro_name(name: &str) -> String {
     let escaped = name.chars().enumerate().map(|(index, character)| match character {
         '0'..='9' if index == 0 => format!("_{character}"),
         'a'..='z' | 'A'..='Z' | '0'..='9' | '_' => character.to_string(),
@@ -111,6 +114,6 @@ pub fn avro_name(name: &str) -> String {
 
 /// Whether a null value of this field may stand for another value. Release `28b3ed13` read the values of fields
 /// with escaped names as null, and wrote those nulls into new manifests.
-pub fn may_have_false_nulls(field: &PartitionField) -> bool {
+pub(crate) fn may_have_false_nulls(field: &PartitionField) -> bool {
     field.transform != Transform::Void && avro_name(&field.name) != field.name
 }

@@ -249,12 +249,12 @@ fn summary(cause: &str) -> String {
 }
 
 /// Whether a table's metadata names a file that does not exist.
-pub fn is_missing_file(error: &QueryError) -> bool {
+pub(crate) fn is_missing_file(error: &QueryError) -> bool {
     error.kind == ErrorKind::Internal && error.message.contains(MISSING_FILE)
 }
 
 /// Whether a read may succeed once outdated entries have left the caches.
-pub fn is_stale_read(error: &QueryError) -> bool {
+pub(crate) fn is_stale_read(error: &QueryError) -> bool {
     is_missing_file(error)
         || (error.kind == ErrorKind::Unavailable && error.message.contains(OVERWRITTEN_FILE))
 }

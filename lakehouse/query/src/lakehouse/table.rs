@@ -36,7 +36,7 @@ const CACHED_FILE_BYTES_MAX: usize = 8 << 20;
 
 /// One version of a table, with one caller's storage credentials.
 #[derive(Clone)]
-pub struct Table {
+pub(crate) struct Table {
     /// The complete name.
     pub name: TableName,
     /// The metadata when it was loaded.
@@ -96,7 +96,7 @@ impl Table {
     }
 
     /// The same files under metadata that has not been committed, and has no branch or tag.
-    pub fn with_metadata(&self, metadata: iceberg::spec::TableMetadata) -> Table {
+    pub(crate) fn with_metadata(&self, metadata: iceberg::spec::TableMetadata) -> Table {
         let (format_version, types) =
             (metadata.format_version(), FieldTypes::new(&metadata).into());
         let parsed = ParsedMetadata {
@@ -112,23 +112,23 @@ impl Table {
 
     /// The table's files, by [`Table::path`]. It checks the caller's access, and bypasses the caches. Its errors have
     /// a `QueryError` as their source.
-    pub fn store(&self) -> Arc<dyn ObjectStore> {
+    pub(crate) fn store(&self) -> Arc<dyn ObjectStore> {
         Arc::new(self.files.store.clone())
     }
 
     /// The path `bucket/key` of a file's location, or of the table's own.
-    pub fn path(&self, location: &str) -> Result<Path> {
+    pub(crate) fn path(&self, location: &str) -> Result<Path> {
         let is_own = location == self.metadata.location();
         self.files.store.path(if is_own { location.trim_end_matches('/') } else { location })
     }
 
     /// Known only for a table that was loaded for a write.
-    pub fn is_in_built_in_catalog(&self) -> bool {
+    pub(crate) fn is_in_built_in_catalog(&self) -> bool {
         self.ownership.is_some()
     }
 
     /// Fails unless the caller may read the file at `location`.
-    pub fn permit(&self, location: &str) -> Result<()> {
+    pub(crate) fn permit(&self, location: &str) -> Result<()> {
         self.files.store.permitted_path(location).map(drop)
     }
 
@@ -171,7 +171,7 @@ impl Table {
     }
 
     /// The sequence number of the next snapshot.
-    pub fn next_sequence_number(&self) -> i64 {
+    pub(crate) fn next_sequence_number(&self) -> i64 {
         match self.format_version {
             FormatVersion::V1 => 0,
             _ => self.metadata.last_sequence_number() + 1,
@@ -179,7 +179,7 @@ impl Table {
     }
 
     /// A snapshot's manifest list.
-    pub async fn manifest_list(&self, snapshot: &Snapshot) -> Result<Arc<ManifestList>> {
+    pub(crate) async fn manifest_list(&self, snapshot: &Snapshot) -> Result<Arc<ManifestList>> {
         if snapshot.encryption_key_id().is_some() {
             return Err(metadata::unsupported(&self.name, "encryption"));
         }
@@ -196,7 +196,7 @@ impl Table {
     }
 
     /// A manifest, with the snapshot IDs, sequence numbers and row IDs that its entries inherit.
-    pub async fn manifest(&self, file: &ManifestFile) -> Result<Arc<Manifest>> {
+    pub(crate) async fn manifest(&self, file: &ManifestFile) -> Result<Arc<Manifest>> {
         if file.key_metadata.as_ref().is_some_and(|key| !key.is_empty()) {
             return Err(metadata::unsupported(&self.name, "encryption"));
         }
@@ -223,7 +223,7 @@ impl Table {
     }
 
     /// A metadata file, or a range of it, through the `file` cache.
-    pub async fn read(&self, location: &str, range: Option<Range<u64>>) -> Result<Bytes> {
+    pub(crate) async fn read(&self, location: &str, range: Option<Range<u64>>) -> Result<Bytes> {
         self.files.read(&self.files.store.permitted_path(location)?, range).await
     }
 
@@ -238,7 +238,7 @@ impl Table {
     }
 
     /// The footer and page indexes of a Parquet file of `size` bytes. It bypasses the caches.
-    pub async fn footer(&self, location: &str, size: u64) -> Result<Arc<ParquetMetaData>> {
+    pub(crate) async fn footer(&self, location: &str, size: u64) -> Result<Arc<ParquetMetaData>> {
         let path = self.own_path(location).await?;
         Ok(footer::load(self.files.store.clone(), path, size).boxed().await?.0.metadata)
     }
@@ -275,7 +275,7 @@ impl Table {
 
     /// The positions that `compare` finds in some files, which `digest` identifies. Unlike a load, it is not shared
     /// while it runs, so it ends with its query.
-    pub async fn comparison(
+    pub(crate) async fn comparison(
         &self,
         digest: [u8; 32],
         compare: impl Future<Output = Result<Vec<RoaringTreemap>>>,

@@ -17,7 +17,7 @@ use crate::caller::Caller;
 use crate::error::{ErrorKind, Result};
 
 /// The name of this engine's SQL in a view's metadata.
-pub const DIALECT: &str = "nilas";
+pub(crate) const DIALECT: &str = "nilas";
 /// In a version's summary: [`ViewDefinition::query_columns`] as a JSON array.
 const QUERY_COLUMNS: &str = "nilas.query-columns";
 /// The same for [`ViewDefinition::source_columns`].
@@ -27,7 +27,7 @@ const SOURCE_FIELDS: &str = "nilas.source-fields";
 
 /// The fields that a table had when a view of it was defined.
 #[derive(Clone, Deserialize, Serialize)]
-pub struct SourceFields {
+pub(crate) struct SourceFields {
     /// The table's UUID. Another table of the same name has other IDs.
     pub table: String,
     /// The IDs of its columns and their members, by full name.
@@ -35,7 +35,7 @@ pub struct SourceFields {
 }
 
 /// A view as its catalog has it.
-pub struct StoredView {
+pub(crate) struct StoredView {
     pub(super) uuid: String,
     /// The dialects of the current version, in lower case.
     pub(super) dialects: Vec<String>,
@@ -48,7 +48,7 @@ pub struct StoredView {
 }
 
 /// The current version of a view.
-pub struct ViewDefinition {
+pub(crate) struct ViewDefinition {
     /// The view's name.
     pub name: TableName,
     /// [`DIALECT`] if the view has it, and otherwise its first.
@@ -101,7 +101,7 @@ struct Version {
 
 impl Lakehouse {
     /// Loads a view. It is `NotFound` also if the catalog does not support views.
-    pub async fn view(&self, caller: &Caller, name: &TableName) -> Result<StoredView> {
+    pub(crate) async fn view(&self, caller: &Caller, name: &TableName) -> Result<StoredView> {
         let catalog = self.catalogs.open(caller, &name.catalog).await?;
         let action = format!("load the view {name}");
         let routes = catalog.routes().await?;

@@ -18,7 +18,7 @@ const ATTEMPTS_MAX: usize = 4;
 
 impl Lakehouse {
     /// Creates a view. A name that is taken is a `Conflict`, and a missing namespace is `NotFound`.
-    pub async fn create_view(
+    pub(crate) async fn create_view(
         &self,
         caller: &Caller,
         view: &ViewDefinition,
@@ -46,7 +46,7 @@ impl Lakehouse {
     }
 
     /// Gives a view a new version in one commit, or creates it.
-    pub async fn replace_view(
+    pub(crate) async fn replace_view(
         &self,
         caller: &Caller,
         view: &ViewDefinition,
@@ -103,7 +103,7 @@ impl Lakehouse {
     }
 
     /// Renames a view within its catalog. The names in its query keep their meaning.
-    pub async fn rename_view(
+    pub(crate) async fn rename_view(
         &self,
         caller: &Caller,
         from: &TableName,
@@ -123,7 +123,7 @@ impl Lakehouse {
     }
 
     /// Drops a view in any dialect. One that is missing is `NotFound`.
-    pub async fn drop_view(&self, caller: &Caller, name: &TableName) -> Result<()> {
+    pub(crate) async fn drop_view(&self, caller: &Caller, name: &TableName) -> Result<()> {
         check_mode(caller, Access::Admin)?;
         // A view whose metadata file is lost does not load, and only a confined key needs its location.
         let has_journal = match self.view(caller, name).await {

@@ -136,7 +136,7 @@ pub(super) fn open_slots() -> impl Iterator<Item = &'static Slot> {
 
 /// What cannot end, because it waits in the allocator.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Stalls {
+pub(crate) struct Stalls {
     /// The threads that wait.
     pub threads: usize,
     /// The memory that their queries hold.
@@ -144,7 +144,7 @@ pub struct Stalls {
 }
 
 /// The stalls of all accounts.
-pub fn stalls() -> Stalls {
+pub(crate) fn stalls() -> Stalls {
     let mut stalls = Stalls::default();
     for slot in open_slots().filter(|slot| slot.stalled.load(Relaxed) > 0) {
         stalls.threads += slot.stalled.load(Relaxed);
@@ -155,21 +155,21 @@ pub fn stalls() -> Stalls {
 
 /// The memory of one request. It is open until its last clone is dropped.
 #[derive(Debug)]
-pub struct Account(pub(super) Owner);
+pub(crate) struct Account(pub(super) Owner);
 
 impl Account {
     /// The account that this thread works for.
-    pub fn current() -> Self {
+    pub(crate) fn current() -> Self {
         Self::share(current())
     }
 
     /// Fails if it has exceeded a limit.
-    pub fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         limits::check(self.0)
     }
 
     /// Whether one of its threads waits in the allocator.
-    pub fn is_stalled(&self) -> bool {
+    pub(crate) fn is_stalled(&self) -> bool {
         slot(self.0).is_some_and(|slot| slot.stalled.load(Relaxed) > 0)
     }
 

@@ -62,7 +62,7 @@ pub(super) fn release_free_memory() {
 }
 
 /// Lets blocks that find no room in memory take up to `bytes_max` in `directory`, unless that is in memory too.
-pub fn overflow_to(directory: &Path, bytes_max: u64) {
+pub(crate) fn overflow_to(directory: &Path, bytes_max: u64) {
     let Ok(directory) = CString::new(directory.as_os_str().as_bytes()) else { return };
     // SAFETY: the path ends with a null byte, and `statfs` is plain data for which zeros are valid.
     let is_on_disk = unsafe {
@@ -76,12 +76,12 @@ pub fn overflow_to(directory: &Path, bytes_max: u64) {
 }
 
 /// Whether the directory given to [`overflow_to`] is on a disk.
-pub fn spills_to_disk() -> bool {
+pub(crate) fn spills_to_disk() -> bool {
     FILES_DIRECTORY.get().is_some()
 }
 
 /// mimalloc, with accounts and limits.
-pub struct Allocator;
+pub(crate) struct Allocator;
 
 // SAFETY: every block has `TAG_BYTES` more than its caller knows of, and the tag says which of `MiMalloc` and `munmap`
 // frees it. Mappings are aligned to a page, and are used only for layouts that ask for no more.

@@ -68,7 +68,7 @@ impl Setting {
 }
 
 /// Takes the limits from the settings and from the system.
-pub fn configure(config: &QueryConfig) {
+pub(crate) fn configure(config: &QueryConfig) {
     let cores = std::thread::available_parallelism().map_or(1, usize::from).max(CORES_MIN);
     let transit_bytes = cores as u64 * TRANSIT_BYTES_PER_CORE;
     ONE_QUERY.set(config.query_memory_bytes, transit_bytes);
@@ -77,25 +77,25 @@ pub fn configure(config: &QueryConfig) {
 }
 
 /// Reads the system's limits again, since they and the process's overhead change while it runs.
-pub fn refresh() {
+pub(crate) fn refresh() {
     let capacity_bytes = system::tightest_limit().capacity_bytes;
     CAPACITY_BYTES.store(isize::try_from(capacity_bytes).unwrap_or(isize::MAX), Relaxed);
     enforce(NOBODY, 0);
 }
 
 /// Whether losing `bytes` for good would leave too little for other queries.
-pub fn is_low(bytes: isize) -> bool {
+pub(crate) fn is_low(bytes: isize) -> bool {
     bytes > share(CEILING_PERCENT) / 4
 }
 
 /// Records a change in the size of the column cache.
-pub fn count_cached(bytes: isize) {
+pub(crate) fn count_cached(bytes: isize) {
     CACHED_BYTES.fetch_add(bytes, Relaxed);
 }
 
 /// How large the column cache may be now. It leaves room for everything else to double. A query is cancelled at half of
 /// the ceiling, so with a third it fits even before the cache has shrunk.
-pub fn cache_room_bytes() -> usize {
+pub(crate) fn cache_room_bytes() -> usize {
     let ceiling = share(CEILING_PERCENT);
     let other_bytes = (accounts::total_bytes() - CACHED_BYTES.load(Relaxed)).max(0);
     (ceiling - other_bytes.saturating_mul(2)).clamp(0, ceiling / 3).cast_unsigned()

@@ -19,25 +19,25 @@ impl Drop for Entered {
 
 impl Account {
     /// Charges what `work` allocates on this thread.
-    pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub(crate) fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
         let _entered = Entered(accounts::switch_to(self.0));
         work()
     }
 
     /// Charges what `work` allocates while it is polled.
-    pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> + use<F> {
+    pub(crate) fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> + use<F> {
         let mut work = Box::pin(work);
         std::future::poll_fn(move |context| self.enter(|| work.as_mut().poll(context)))
     }
 }
 
 /// Charges `work` to no query, because its result goes into a cache with a limit of its own.
-pub fn unowned<F: Future>(work: F) -> impl Future<Output = F::Output> {
+pub(crate) fn unowned<F: Future>(work: F) -> impl Future<Output = F::Output> {
     Account(NOBODY).scope(work)
 }
 
 /// [`unowned`] for a closure. Its allocations never wait, so it may hold a lock that all queries share.
-pub fn for_cache<T>(work: impl FnOnce() -> T) -> T {
+pub(crate) fn for_cache<T>(work: impl FnOnce() -> T) -> T {
     Account(NOBODY).enter(work)
 }
 
@@ -60,7 +60,7 @@ impl JoinSetTracer for Inheritance {
 }
 
 /// Makes DataFusion's tasks work for the account of the code that spawns them.
-pub fn follow_tasks() {
+pub(crate) fn follow_tasks() {
     // Fails only if it has been called before.
     let _ = set_join_set_tracer(&Inheritance);
 }

@@ -7,7 +7,7 @@ use datafusion::arrow::datatypes::DataType;
 const VIEW_BYTES: usize = 16;
 
 /// About how many bytes a copy of the values of `array` takes.
-pub fn expanded_bytes(array: &dyn Array) -> usize {
+pub(crate) fn expanded_bytes(array: &dyn Array) -> usize {
     let views_bytes = array.len() * VIEW_BYTES;
     match array.data_type() {
         DataType::Utf8View => views_bytes + array.as_string_view().total_bytes_len(),
@@ -38,7 +38,7 @@ fn nested_bytes<T: OffsetSizeTrait>(offsets: &[T], values: &dyn Array) -> usize 
 }
 
 /// How many of the first rows of `batch` fit into `bytes_max`, or nearly as many. The first row always does.
-pub fn rows_within(batch: &RecordBatch, bytes_max: usize) -> usize {
+pub(crate) fn rows_within(batch: &RecordBatch, bytes_max: usize) -> usize {
     let mut rows = batch.num_rows();
     while rows > 1 {
         let columns = batch.columns().iter();

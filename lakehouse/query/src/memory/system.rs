@@ -11,7 +11,7 @@ use super::{accounts, allocator, cgroup};
 
 /// The stack of a thread that runs queries. Plans are trees that are walked recursively, and `sql` limits their depth.
 /// Only pages in use take memory, but all of them count towards `RLIMIT_DATA` and `RLIMIT_AS`.
-pub const STACK_BYTES: usize = 128 << 20;
+pub(crate) const STACK_BYTES: usize = 128 << 20;
 /// Code, sockets, page tables and the other threads' stacks.
 const OVERHEAD_BYTES: u64 = 64 * MIB;
 const DATA_LIMIT: &str = "its RLIMIT_DATA";
@@ -20,7 +20,7 @@ const ADDRESS_LIMIT: &str = "its RLIMIT_AS";
 static STACKS: AtomicU64 = AtomicU64::new(0);
 
 /// Makes a runtime report its threads, each of which has a stack of [`STACK_BYTES`].
-pub fn count_stacks(runtime: &mut Builder) -> &mut Builder {
+pub(crate) fn count_stacks(runtime: &mut Builder) -> &mut Builder {
     runtime
         .on_thread_start(|| {
             STACKS.fetch_add(1, Relaxed);

@@ -28,7 +28,7 @@ fn can_mark(call: &AggregateFunctionExpr) -> bool {
 }
 
 /// Rewrites both stages of an aggregation, before anything has been put between them.
-pub fn rewrite(plan: Plan) -> Result<Transformed<Plan>> {
+pub(crate) fn rewrite(plan: Plan) -> Result<Transformed<Plan>> {
     if let Some(last) = plan.downcast_ref::<AggregateExec>()
         && let Some(first) = last.input().downcast_ref::<AggregateExec>()
         && matches!(last.mode().input_mode(), AggregateInputMode::Partial)

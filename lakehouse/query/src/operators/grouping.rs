@@ -17,7 +17,7 @@ use datafusion::physical_plan::aggregates::{
 };
 use futures::TryStreamExt;
 
-pub use self::groups::{Aggregation, Rows};
+pub(crate) use self::groups::{Aggregation, Rows};
 use self::groups::{Arguments, Groups};
 use super::replacement::{Output, Task};
 use super::{Expression, Plan};
@@ -30,7 +30,7 @@ const PARTIAL_BYTES_MAX: usize = 32 << 20;
 const PROBED_ROWS: usize = 100_000;
 const PROBED_GROUPS_PERCENT_MAX: usize = 80;
 
-pub fn supports(plan: &Plan) -> bool {
+pub(crate) fn supports(plan: &Plan) -> bool {
     let Some(node) = plan.downcast_ref::<AggregateExec>() else { return false };
     let keys = key_types(plan, node);
     // Floats have equal values with different bits.
@@ -59,7 +59,7 @@ fn key_types(plan: &Plan, node: &AggregateExec) -> Vec<DataType> {
     keys.map(|field| field.data_type().clone()).collect()
 }
 
-pub fn execute(task: Task) -> Result<SendableRecordBatchStream> {
+pub(crate) fn execute(task: Task) -> Result<SendableRecordBatchStream> {
     let input = task.input()?;
     Ok(task.stream(move |task, output| run(task, input, output)))
 }
@@ -142,7 +142,10 @@ fn evaluate(node: &AggregateExec, batch: &RecordBatch) -> Result<(Vec<ArrayRef>,
 }
 
 /// The rows that pass a `FILTER` clause, without nulls. `None` stands for all.
-pub fn selection(filter: Option<&Expression>, batch: &RecordBatch) -> Result<Option<BooleanArray>> {
+pub(crate) fn selection(
+    filter: Option<&Expression>,
+    batch: &RecordBatch,
+) -> Result<Option<BooleanArray>> {
     let Some(filter) = filter else { return Ok(None) };
     let mask = selected(filter, batch, None)?;
     let mask = mask.as_boolean_opt().cloned();
@@ -156,7 +159,7 @@ pub fn selection(filter: Option<&Expression>, batch: &RecordBatch) -> Result<Opt
 }
 
 /// A value for each row. Rows that are not selected get any value, and cannot cause an error.
-pub fn selected(
+pub(crate) fn selected(
     expr: &Expression,
     batch: &RecordBatch,
     selection: Option<&BooleanArray>,

@@ -11,15 +11,15 @@ use datafusion::arrow::array::ArrayRef;
 use datafusion::error::Result;
 
 use self::columns::Column;
-pub use self::format::{Format, Keys};
+pub(crate) use self::format::{Format, Keys};
 
 /// A table must be emptied at this size, so that 32 bits can address its slots.
-pub const KEYS_MAX: usize = 1 << 30;
+pub(crate) const KEYS_MAX: usize = 1 << 30;
 /// A smaller table stays in the processor's cache, and gains nothing from fetching ahead.
 const CACHED_KEYS_MAX: usize = 8 << 10;
 
 /// Gives keys the IDs 0, 1, 2 and so on. Nulls equal each other, and floats are compared by their bits.
-pub struct Table {
+pub(crate) struct Table {
     format: Format,
     /// Zero, or a hash in the upper half and its key's ID plus one in the lower. At most half are in use.
     slots: Vec<u64>,
@@ -28,7 +28,7 @@ pub struct Table {
 }
 
 /// What [`Table::insert`] found.
-pub struct Inserted {
+pub(crate) struct Inserted {
     /// The ID of each row's key.
     pub ids: Vec<usize>,
     /// One row for each key that was not in the table.
@@ -36,26 +36,26 @@ pub struct Inserted {
 }
 
 impl Table {
-    pub fn new(format: &Format) -> Self {
+    pub(crate) fn new(format: &Format) -> Self {
         Self { format: format.clone(), slots: Vec::new(), columns: format.columns(), count: 0 }
     }
 
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.count
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         size_of_val(&self.slots[..]) + self.columns.iter().map(|it| it.bytes()).sum::<usize>()
     }
 
     /// Inserts every row of `columns`, and returns their IDs.
-    pub fn insert_all(&mut self, columns: &[ArrayRef]) -> Result<Vec<usize>> {
+    pub(crate) fn insert_all(&mut self, columns: &[ArrayRef]) -> Result<Vec<usize>> {
         let keys = self.format.encode(columns)?;
         Ok(self.insert(&keys, &Vec::from_iter(0..keys.hashes.len())).ids)
     }
 
     /// Inserts some rows of `keys`, which come from this table's format.
-    pub fn insert(&mut self, keys: &Keys, rows: &[usize]) -> Inserted {
+    pub(crate) fn insert(&mut self, keys: &Keys, rows: &[usize]) -> Inserted {
         self.reserve(rows.len());
         let is_large = self.count > CACHED_KEYS_MAX;
         if is_large {
@@ -147,7 +147,7 @@ impl Table {
     }
 
     /// The hash of each key, by ID. Its lower bits are free to choose a file or a shard.
-    pub fn hashes(&self) -> Vec<u32> {
+    pub(crate) fn hashes(&self) -> Vec<u32> {
         let mut hashes = vec![0; self.count];
         for (hash, id) in self.slots.iter().copied().filter(|&slot| slot != 0).map(unpack) {
             hashes[id] = hash;
@@ -156,7 +156,7 @@ impl Table {
     }
 
     /// Copies of the keys with these IDs.
-    pub fn keys(&self, ids: &[usize]) -> Result<Vec<ArrayRef>> {
+    pub(crate) fn keys(&self, ids: &[usize]) -> Result<Vec<ArrayRef>> {
         self.format.decode(self.columns.iter().map(|it| it.take(ids)).collect::<Result<_>>()?)
     }
 }

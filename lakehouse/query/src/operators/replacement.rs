@@ -23,11 +23,11 @@ use futures::TryStreamExt;
 use super::{Expression, Plan};
 
 /// Takes the batches that an operator yields.
-pub type Output = TryEmitter<RecordBatch, DataFusionError>;
+pub(crate) type Output = TryEmitter<RecordBatch, DataFusionError>;
 
 /// The execution of one partition of an operator with one input.
 #[derive(Clone)]
-pub struct Task {
+pub(crate) struct Task {
     pub plan: Plan,
     pub partition: usize,
     pub context: Arc<TaskContext>,
@@ -36,7 +36,7 @@ pub struct Task {
 }
 
 impl Task {
-    pub fn new(
+    pub(crate) fn new(
         plan: Plan,
         partition: usize,
         context: Arc<TaskContext>,
@@ -46,28 +46,28 @@ impl Task {
         Self { plan, partition, context, metrics: BaselineMetrics::new(metrics, partition), spills }
     }
 
-    pub fn input(&self) -> Result<SendableRecordBatchStream> {
+    pub(crate) fn input(&self) -> Result<SendableRecordBatchStream> {
         self.plan.children()[0].execute(self.partition, Arc::clone(&self.context))
     }
 
-    pub fn batch_rows(&self) -> usize {
+    pub(crate) fn batch_rows(&self) -> usize {
         self.context.session_config().batch_size()
     }
 
     /// Memory that the operator can give up by spilling. The pool infers its role from `name`.
-    pub fn reservation(&self, name: &str) -> MemoryReservation {
+    pub(crate) fn reservation(&self, name: &str) -> MemoryReservation {
         let consumer = MemoryConsumer::new(format!("{name}[{}]", self.partition));
         consumer.with_can_spill(true).register(self.context.memory_pool())
     }
 
     /// Counts `work` as the operator's time in `EXPLAIN ANALYZE`.
-    pub fn timed<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub(crate) fn timed<T>(&self, work: impl FnOnce() -> T) -> T {
         let _timer = self.metrics.elapsed_compute().timer();
         work()
     }
 
     /// The batches that `run` yields.
-    pub fn stream<F: Future<Output = Result<()>> + Send + 'static>(
+    pub(crate) fn stream<F: Future<Output = Result<()>> + Send + 'static>(
         self,
         run: impl FnOnce(Self, Output) -> F + Send + 'static,
     ) -> SendableRecordBatchStream {
@@ -79,7 +79,7 @@ impl Task {
 }
 
 /// A node that runs `algorithm` in place of `original`, which becomes the plan of its tasks.
-pub fn replace(
+pub(crate) fn replace(
     original: Plan,
     name: &'static str,
     algorithm: impl Fn(Task) -> Result<SendableRecordBatchStream> + Send + Sync + 'static,

@@ -33,7 +33,7 @@ const SCRATCH_BYTES: usize = 24;
 /// Batches are joined up to this size. The allocator rounds up the arrays of a single batch by a quarter.
 const JOINED_BYTES: usize = 8 << 20;
 
-pub fn supports(plan: &Plan) -> bool {
+pub(crate) fn supports(plan: &Plan) -> bool {
     let schema = plan.schema();
     let is_flat = |key: DataType| key.is_primitive() || key.is_string() || key == DataType::Boolean;
     plan.downcast_ref::<SortExec>().is_some_and(|sort| {
@@ -43,7 +43,7 @@ pub fn supports(plan: &Plan) -> bool {
     })
 }
 
-pub fn execute(task: Task) -> Result<SendableRecordBatchStream> {
+pub(crate) fn execute(task: Task) -> Result<SendableRecordBatchStream> {
     let input = task.input()?;
     Ok(task.stream(move |task, output| run(task, input, output)))
 }
@@ -89,7 +89,7 @@ async fn run(task: Task, mut input: SendableRecordBatchStream, mut output: Outpu
 }
 
 /// Copies strings out of buffers that mostly hold others.
-pub fn compact(column: &ArrayRef) -> ArrayRef {
+pub(crate) fn compact(column: &ArrayRef) -> ArrayRef {
     let is_sparse = || column.get_buffer_memory_size() > expanded_bytes(column) / 4 * 5;
     match column.data_type() {
         DataType::Utf8View if is_sparse() => Arc::new(column.as_string_view().gc()),

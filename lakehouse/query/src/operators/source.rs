@@ -23,7 +23,7 @@ use futures::stream::BoxStream;
 use super::{Expression, Plan};
 
 /// Makes the rows of a [`SourceExec`]. It displays itself as the node's line in `EXPLAIN`.
-pub trait RowSource: fmt::Display + Send + Sync + 'static {
+pub(crate) trait RowSource: fmt::Display + Send + Sync + 'static {
     fn name(&self) -> &str;
 
     /// A join builds its hash table from few rows, and skips the files of the other side that lack their keys.
@@ -42,13 +42,13 @@ pub trait RowSource: fmt::Display + Send + Sync + 'static {
 }
 
 /// A node without inputs.
-pub struct SourceExec {
+pub(crate) struct SourceExec {
     source: Box<dyn RowSource>,
     properties: Arc<PlanProperties>,
 }
 
 impl SourceExec {
-    pub fn plan(schema: SchemaRef, source: impl RowSource) -> Plan {
+    pub(crate) fn plan(schema: SchemaRef, source: impl RowSource) -> Plan {
         let properties = PlanProperties::new(
             EquivalenceProperties::new(schema),
             Partitioning::UnknownPartitioning(source.partitions()),

@@ -16,23 +16,23 @@ use super::replacement::Task;
 type Writer = Box<dyn FnMut(Option<&RecordBatch>) -> Result<Option<SortedSpillFile>> + Send>;
 
 /// A file that is being written.
-pub struct Spill {
+pub(crate) struct Spill {
     manager: SpillManager,
     writer: Writer,
 }
 
-pub fn manager(task: &Task, schema: SchemaRef) -> SpillManager {
+pub(crate) fn manager(task: &Task, schema: SchemaRef) -> SpillManager {
     SpillManager::new(task.context.runtime_env(), task.spills.clone(), schema)
 }
 
 /// A schema for columns that are only used by position.
-pub fn schema_of(types: impl IntoIterator<Item = DataType>) -> SchemaRef {
+pub(crate) fn schema_of(types: impl IntoIterator<Item = DataType>) -> SchemaRef {
     let fields: Vec<_> = types.into_iter().map(|it| Field::new("", it, true)).collect();
     Arc::new(Schema::new(fields))
 }
 
 impl Spill {
-    pub fn create(task: &Task, schema: SchemaRef) -> Result<Self> {
+    pub(crate) fn create(task: &Task, schema: SchemaRef) -> Result<Self> {
         let manager = manager(task, schema);
         let mut file = manager.create_in_progress_file(task.plan.name())?;
         let mut max_record_batch_memory = 0_usize;
@@ -47,18 +47,18 @@ impl Spill {
         Ok(Self { manager, writer })
     }
 
-    pub fn write(&mut self, columns: Vec<ArrayRef>) -> Result<()> {
+    pub(crate) fn write(&mut self, columns: Vec<ArrayRef>) -> Result<()> {
         let batch = RecordBatch::try_new(Arc::clone(self.manager.schema()), columns)?;
         (self.writer)(Some(&batch)).map(drop)
     }
 
     /// The file, unless nothing was written.
-    pub fn finish(mut self) -> Result<Option<SortedSpillFile>> {
+    pub(crate) fn finish(mut self) -> Result<Option<SortedSpillFile>> {
         (self.writer)(None)
     }
 
     /// Finishes the file, and returns its batches.
-    pub fn read(self) -> Result<SendableRecordBatchStream> {
+    pub(crate) fn read(self) -> Result<SendableRecordBatchStream> {
         let manager = self.manager.clone();
         match self.finish()? {
             Some(written) => manager.read_spill_as_stream_unbuffered(written.file, None),

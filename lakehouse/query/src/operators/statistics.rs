@@ -12,7 +12,7 @@ use super::Plan;
 
 /// Stands in for DataFusion's rule of the same name.
 #[derive(Debug)]
-pub struct UnfilteredTotals;
+pub(crate) struct UnfilteredTotals;
 
 fn is_filtered_total(node: &Plan) -> bool {
     node.downcast_ref::<AggregateExec>().is_some_and(|total| {

@@ -36,13 +36,13 @@ const HELD_BYTES_MAX: usize = 128 << 20;
 const FUNCTION_BYTES_PER_ROW: usize = 48;
 
 /// The functions of a window operator. Other operators have none.
-pub fn expressions(plan: &Plan) -> &[Arc<dyn WindowExpr>] {
+pub(crate) fn expressions(plan: &Plan) -> &[Arc<dyn WindowExpr>] {
     let streaming = plan.downcast_ref::<BoundedWindowAggExec>().map(|it| it.window_expr());
     let whole = || plan.downcast_ref::<WindowAggExec>().map(|it| it.window_expr());
     streaming.or_else(whole).unwrap_or_default()
 }
 
-pub fn supports(plan: &Plan) -> bool {
+pub(crate) fn supports(plan: &Plan) -> bool {
     let Some(streaming) = plan.downcast_ref::<BoundedWindowAggExec>() else {
         return plan.is::<WindowAggExec>();
     };
@@ -55,7 +55,7 @@ pub fn supports(plan: &Plan) -> bool {
         && calls.iter().all(|call| !matches!(Function::of(&**call), Function::Other))
 }
 
-pub fn execute(task: Task) -> Result<SendableRecordBatchStream> {
+pub(crate) fn execute(task: Task) -> Result<SendableRecordBatchStream> {
     let input = task.input()?;
     Ok(task.stream(move |task, output| run(task, input, output)))
 }

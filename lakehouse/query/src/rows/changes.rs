@@ -9,7 +9,7 @@ use super::reader::{Part, Selection};
 use crate::scan::{FileTask, LiveFile};
 
 /// The deleted and inserted rows, in the order of their places.
-pub fn between(before: &[FileTask], after: &[FileTask]) -> Vec<Part> {
+pub(crate) fn between(before: &[FileTask], after: &[FileTask]) -> Vec<Part> {
     let mut unmatched: HashMap<&str, Vec<&FileTask>> = HashMap::default();
     for task in after {
         unmatched.entry(task.data.entry.file_path()).or_default().push(task);
@@ -48,6 +48,6 @@ fn has_further_deletes(task: &FileTask, other: &FileTask) -> bool {
 }
 
 /// One Puffin file holds many deletion vectors.
-pub fn delete_identity(file: &LiveFile) -> (&str, Option<i64>) {
+pub(crate) fn delete_identity(file: &LiveFile) -> (&str, Option<i64>) {
     (file.entry.file_path(), file.entry.data_file().content_offset())
 }

@@ -6,7 +6,7 @@ use crate::error::{ErrorKind, Result};
 use crate::lakehouse::TableName;
 
 /// The indices of the columns in `list`.
-pub fn select(columns: &Schema, table: &TableName, list: &str) -> Result<Vec<usize>> {
+pub(crate) fn select(columns: &Schema, table: &TableName, list: &str) -> Result<Vec<usize>> {
     let find = |name: &str| columns.fields().iter().position(|field| field.name() == name);
     let mut indices = Vec::new();
     let mut rest = Some(list);
@@ -52,7 +52,7 @@ fn quoted(list: &str) -> Option<(String, Option<&str>)> {
 
 /// A field of `new`, at any depth, that rows in the schema `old` cannot be given: its name belonged to another
 /// field, or it is new and needs a value.
-pub fn replaced<'a>(
+pub(crate) fn replaced<'a>(
     old: &iceberg::spec::Schema,
     new: &'a iceberg::spec::Schema,
 ) -> Option<&'a str> {

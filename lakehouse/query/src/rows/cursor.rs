@@ -12,14 +12,14 @@ use crate::error::{ErrorKind, Result};
 
 /// What a commit did to a row. The rows of a snapshot count as inserted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Change {
+pub(crate) enum Change {
     Delete,
     Insert,
 }
 
 /// A row of a snapshot or a commit. Pages return rows in the order of this type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Place {
+pub(crate) struct Place {
     pub change: Change,
     pub file: String,
     /// Tells apart the entries of a file that was added to the table more than once.
@@ -29,7 +29,7 @@ pub struct Place {
 
 /// Where the next page starts.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub struct Cursor<T> {
+pub(crate) struct Cursor<T> {
     table_uuid: String,
     snapshot_id: i64,
     schema_id: i32,
@@ -37,7 +37,12 @@ pub struct Cursor<T> {
 }
 
 impl<T: Serialize + DeserializeOwned> Cursor<T> {
-    pub fn new(metadata: &TableMetadata, snapshot: &Snapshot, schema: &Schema, state: T) -> Self {
+    pub(crate) fn new(
+        metadata: &TableMetadata,
+        snapshot: &Snapshot,
+        schema: &Schema,
+        state: T,
+    ) -> Self {
         Self {
             table_uuid: metadata.uuid().to_string(),
             snapshot_id: snapshot.snapshot_id(),
@@ -46,14 +51,14 @@ impl<T: Serialize + DeserializeOwned> Cursor<T> {
         }
     }
 
-    pub fn encode(&self) -> Result<String> {
+    pub(crate) fn encode(&self) -> Result<String> {
         let json = serde_json::to_vec(self).map_err(|error| {
             ErrorKind::Internal.error(format!("cannot write a cursor: {error}"))
         })?;
         Ok(BASE64_URL_SAFE_NO_PAD.encode(json))
     }
 
-    pub fn decode(text: &str) -> Result<Self> {
+    pub(crate) fn decode(text: &str) -> Result<Self> {
         let json = BASE64_URL_SAFE_NO_PAD.decode(text).ok();
         json.and_then(|json| serde_json::from_slice(&json).ok()).ok_or_else(|| {
             ErrorKind::InvalidInput
@@ -62,7 +67,7 @@ impl<T: Serialize + DeserializeOwned> Cursor<T> {
     }
 
     /// The snapshot and schema that the first page used.
-    pub fn resolve(&self, metadata: &TableMetadata) -> Result<(SnapshotRef, SchemaRef)> {
+    pub(crate) fn resolve(&self, metadata: &TableMetadata) -> Result<(SnapshotRef, SchemaRef)> {
         let gone = |reason: &str| {
             ErrorKind::Gone.error(format!("{reason}; start again without the cursor"))
         };
@@ -81,7 +86,7 @@ impl<T: Serialize + DeserializeOwned> Cursor<T> {
 }
 
 /// A cursor holds the parameters of the first page. Later pages may omit them, but not change them.
-pub fn check_repeated<T: PartialEq>(
+pub(crate) fn check_repeated<T: PartialEq>(
     name: &str,
     given: &Option<T>,
     first: &Option<T>,

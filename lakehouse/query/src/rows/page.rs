@@ -28,10 +28,10 @@ const PAGE_BYTES_MAX: usize = 64 << 20;
 const PAGE_FILES_MAX: usize = 1024;
 
 /// The names of the columns that `delta` adds.
-pub const CHANGE_COLUMNS: [&str; 2] = ["_change_type", "_commit_snapshot_id"];
+pub(crate) const CHANGE_COLUMNS: [&str; 2] = ["_change_type", "_commit_snapshot_id"];
 
 /// One response.
-pub struct Page {
+pub(crate) struct Page {
     /// The rows, which are all in memory.
     pub rows: SendableRecordBatchStream,
     /// The snapshot that all pages are bound to. A table without commits has none.
@@ -42,7 +42,7 @@ pub struct Page {
     pub next_cursor: Option<String>,
 }
 
-pub struct PageBuilder<'a> {
+pub(crate) struct PageBuilder<'a> {
     reader: &'a Reader,
     schema: SchemaRef,
     batches: Vec<RecordBatch>,
@@ -53,7 +53,7 @@ pub struct PageBuilder<'a> {
 
 impl<'a> PageBuilder<'a> {
     /// A page of at most `limit` rows, with the reader's columns and then the text columns `added`.
-    pub fn new(reader: &'a Reader, added: &[&str], limit: usize) -> Result<Self> {
+    pub(crate) fn new(reader: &'a Reader, added: &[&str], limit: usize) -> Result<Self> {
         if !(1..=LIMIT_MAX).contains(&limit) {
             return Err(ErrorKind::InvalidInput.error(format!(
                 "`limit` must be from 1 to {LIMIT_MAX}; follow next_cursor for more rows"
@@ -73,13 +73,13 @@ impl<'a> PageBuilder<'a> {
         })
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.rows_left == 0
     }
 
     /// Adds the rows of `parts` from `start` on, with [`CHANGE_COLUMNS`] if they are a commit's.
     /// Returns the place of the first row that did not fit.
-    pub async fn fill(
+    pub(crate) async fn fill(
         &mut self,
         parts: &[Part],
         start: Option<&Place>,
@@ -114,7 +114,7 @@ impl<'a> PageBuilder<'a> {
         Ok(None)
     }
 
-    pub fn finish(self, snapshot_id: Option<i64>, next_cursor: Option<String>) -> Page {
+    pub(crate) fn finish(self, snapshot_id: Option<i64>, next_cursor: Option<String>) -> Page {
         let memory = self.memory;
         let batches = stream::iter(self.batches).map(move |batch| {
             memory.shrink(batch.get_array_memory_size());

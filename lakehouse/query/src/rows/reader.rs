@@ -21,7 +21,7 @@ use crate::service::Query;
 use crate::sql;
 
 /// Some of the rows of one data file.
-pub struct Part {
+pub(crate) struct Part {
     pub task: FileTask,
     pub change: Change,
     /// See [`Place::copy`].
@@ -30,7 +30,7 @@ pub struct Part {
 }
 
 /// Which of a task's rows belong to a part.
-pub enum Selection {
+pub(crate) enum Selection {
     All,
     Positions(RoaringTreemap),
     /// Those that the same file lacks when it has these deletes instead.
@@ -38,16 +38,16 @@ pub enum Selection {
 }
 
 impl Part {
-    pub fn new(task: FileTask, change: Change, selection: Selection) -> Self {
+    pub(crate) fn new(task: FileTask, change: Change, selection: Selection) -> Self {
         Self { task, change, copy: 0, selection }
     }
 
-    pub fn inserted(task: FileTask) -> Self {
+    pub(crate) fn inserted(task: FileTask) -> Self {
         Self::new(task, Change::Insert, Selection::All)
     }
 
     /// Sorts parts into the order of their places.
-    pub fn in_order(mut parts: Vec<Self>) -> Vec<Self> {
+    pub(crate) fn in_order(mut parts: Vec<Self>) -> Vec<Self> {
         parts.sort_by(|left, right| left.key().cmp(&right.key()));
         for index in 1..parts.len() {
             if parts[index].key() == parts[index - 1].key() {
@@ -57,7 +57,7 @@ impl Part {
         parts
     }
 
-    pub fn place(&self, position: u64) -> Place {
+    pub(crate) fn place(&self, position: u64) -> Place {
         let (change, file) = self.key();
         Place { change, file: file.to_owned(), copy: self.copy, position }
     }
@@ -68,7 +68,7 @@ impl Part {
 }
 
 /// Reads the files of one table under one schema.
-pub struct Reader {
+pub(crate) struct Reader {
     pub query: Arc<Query>,
     pub table: Arc<Table>,
     pub schema: iceberg::spec::SchemaRef,
@@ -80,7 +80,7 @@ pub struct Reader {
 
 impl Reader {
     /// A reader of all columns and rows.
-    pub fn new(
+    pub(crate) fn new(
         query: &Arc<Query>,
         table: Arc<Table>,
         schema: iceberg::spec::SchemaRef,
@@ -93,37 +93,37 @@ impl Reader {
     }
 
     /// Keeps the rows for which a SQL condition on the present columns holds.
-    pub fn restrict(&mut self, condition: &str) -> Result<()> {
+    pub(crate) fn restrict(&mut self, condition: &str) -> Result<()> {
         let filter = sql::parse_condition(&self.query, &self.session, &self.columns, condition)?;
         self.filter = Some(filter);
         Ok(())
     }
 
     /// Keeps the columns in `names`, which commas separate.
-    pub fn select(&mut self, names: &str) -> Result<()> {
+    pub(crate) fn select(&mut self, names: &str) -> Result<()> {
         let indices = columns::select(&self.columns, &self.table.name, names)?;
         self.columns = Arc::new(self.columns.project(&indices)?);
         Ok(())
     }
 
     /// The files of a snapshot that may hold rows which pass the filter.
-    pub async fn plan(&self, snapshot: &Snapshot) -> Result<Vec<FileTask>> {
+    pub(crate) async fn plan(&self, snapshot: &Snapshot) -> Result<Vec<FileTask>> {
         scan::plan_files_in(&self.table, snapshot, &self.schema, self.filter.as_slice()).await
     }
 
     /// An empty share of the query's memory.
-    pub fn reservation(&self, purpose: &str) -> MemoryReservation {
+    pub(crate) fn reservation(&self, purpose: &str) -> MemoryReservation {
         MemoryConsumer::new(purpose).register(&self.session.runtime_env().memory_pool)
     }
 
     /// The task's rows from position `start` on.
-    pub async fn rows(&self, task: &FileTask, start: u64) -> Result<FileRows> {
+    pub(crate) async fn rows(&self, task: &FileTask, start: u64) -> Result<FileRows> {
         let columns = self.columns.fields().iter().map(|field| ident(field.name())).collect();
         self.open(task, columns, start).await
     }
 
     /// The positions of the task's rows.
-    pub async fn positions(&self, task: &FileTask) -> Result<RoaringTreemap> {
+    pub(crate) async fn positions(&self, task: &FileTask) -> Result<RoaringTreemap> {
         let mut rows = self.open(task, Vec::new(), 0).await?;
         let mut all = RoaringTreemap::new();
         while let Some((_, positions)) = rows.next().await? {

@@ -77,14 +77,18 @@ impl FileColumns {
     }
 
     /// Whether the cache has all the columns of a row group.
-    pub fn is_cached(&self, group: usize) -> bool {
+    pub(crate) fn is_cached(&self, group: usize) -> bool {
         let is_cached =
             |&root| self.key(group, root).is_some_and(|key| self.cache().contains(&key));
         !self.roots.is_empty() && self.roots.iter().all(is_cached)
     }
 
     /// Starts to read the rows that `access` selects. To fill the cache, it may read the row group's other rows too.
-    pub async fn open(&mut self, group: usize, access: &RowGroupAccess) -> Result<GroupRows> {
+    pub(crate) async fn open(
+        &mut self,
+        group: usize,
+        access: &RowGroupAccess,
+    ) -> Result<GroupRows> {
         let rows = self.rows_in(group);
         let mut ranges = selected_ranges(access, rows);
         let mut selected_rows: usize = ranges.iter().map(|range| range.len()).sum();
@@ -161,7 +165,7 @@ fn selected_ranges(access: &RowGroupAccess, rows: usize) -> VecDeque<Range<usize
 
 impl GroupRows {
     /// The next batch of the columns of `file`.
-    pub async fn next(&mut self, file: &FileColumns) -> Result<Option<PackedRows>> {
+    pub(crate) async fn next(&mut self, file: &FileColumns) -> Result<Option<PackedRows>> {
         let Some(range) = self.ranges.front().cloned() else { return Ok(None) };
         let (index, offset) = (range.start / file.batch_rows, range.start % file.batch_rows);
         let mut count = range.len().min(file.batch_rows - offset);

@@ -74,7 +74,7 @@ impl Conversion {
 }
 
 /// Iceberg has one NaN, above all numbers. DataFusion would sort one with a sign bit below them.
-pub fn with_positive_nan(array: ArrayRef) -> ArrayRef {
+pub(crate) fn with_positive_nan(array: ArrayRef) -> ArrayRef {
     if let Some(floats) = array.as_primitive_opt::<Float64Type>()
         && floats.values().iter().any(|x| x.is_nan())
     {

@@ -25,7 +25,7 @@ pub(super) struct DeleteIndex {
 }
 
 impl DeleteIndex {
-    pub fn new(metadata: &TableMetadata, mut files: Vec<LiveFile>) -> Self {
+    pub(crate) fn new(metadata: &TableMetadata, mut files: Vec<LiveFile>) -> Self {
         files.sort_by_key(LiveFile::sequence_number);
         let mut index = Self::default();
         for live in files {
@@ -46,7 +46,7 @@ impl DeleteIndex {
         index
     }
 
-    pub fn deletes_of(&self, data: &LiveFile) -> Vec<LiveFile> {
+    pub(crate) fn deletes_of(&self, data: &LiveFile) -> Vec<LiveFile> {
         let location = data.entry.file_path();
         let of_partition = match self.by_partition.is_empty() {
             true => None,

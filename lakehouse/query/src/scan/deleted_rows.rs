@@ -20,7 +20,7 @@ const FILES_IN_FLIGHT_MAX: usize = 8;
 
 impl TableScan {
     /// The rows of `tasks` that are not deleted, by the file's location. A file without any is left out.
-    pub async fn count_rows(
+    pub(crate) async fn count_rows(
         self,
         session: &SessionState,
         tasks: &[FileTask],
@@ -41,7 +41,7 @@ impl TableScan {
     }
 
     /// What the position deletes and deletion vectors of `tasks` delete, by the data file's location.
-    pub async fn deleted_positions(
+    pub(crate) async fn deleted_positions(
         &self,
         session: &SessionState,
         tasks: &[FileTask],

@@ -105,16 +105,16 @@ pub(super) fn prepare(
 }
 
 impl PendingDeletes {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.positions.is_empty() && self.series.is_empty()
     }
 
     /// The fields that [`Deletes::surviving`] needs, in its order.
-    pub fn key_fields(&self) -> impl Iterator<Item = &NestedFieldRef> {
+    pub(crate) fn key_fields(&self) -> impl Iterator<Item = &NestedFieldRef> {
         self.series.iter().flat_map(|(series, _)| &series.fields)
     }
 
-    pub async fn load(&self, data: &LiveFile) -> Result<Deletes> {
+    pub(crate) async fn load(&self, data: &LiveFile) -> Result<Deletes> {
         if !self.positions.is_empty() && data.entry.record_count() > u32::MAX.into() {
             let message = format!(
                 "position deletes in a data file of over {} rows are not supported; split {}",
@@ -156,13 +156,13 @@ pub(super) struct Deletes {
 }
 
 impl Deletes {
-    pub fn needs_positions(&self) -> bool {
+    pub(crate) fn needs_positions(&self) -> bool {
         !self.positions.is_empty()
     }
 
     /// Which of `rows` rows are not deleted. `columns` are the key fields, and then the ascending
     /// row positions if those are needed.
-    pub fn surviving(&self, mut columns: &[ArrayRef], rows: usize) -> Result<BooleanArray> {
+    pub(crate) fn surviving(&self, mut columns: &[ArrayRef], rows: usize) -> Result<BooleanArray> {
         let mut keep = BooleanBufferBuilder::new(rows);
         keep.append_n(rows, true);
         for applied in &self.keys {

@@ -34,7 +34,7 @@ pub(super) struct DenseKeys {
 
 impl DenseKeys {
     /// `None` if the keys are too far apart. `batches` must be in the order of their ranks.
-    pub fn new(
+    pub(crate) fn new(
         batches: &[(Rank, Vec<Int64Array>)],
         reservation: &MemoryReservation,
     ) -> Result<Option<Self>> {
@@ -70,7 +70,7 @@ impl DenseKeys {
     }
 
     /// Clears the bit of each row whose key has a higher rank than `after`.
-    pub fn clear_deleted(
+    pub(crate) fn clear_deleted(
         &self,
         columns: &[Int64Array],
         after: Rank,

@@ -28,7 +28,7 @@ pub(super) struct DeletedKeys {
 
 impl DeletedKeys {
     /// `fields` are from [`key_fields`].
-    pub async fn load(
+    pub(crate) async fn load(
         storage: Arc<Storage>,
         fields: Vec<NestedFieldRef>,
         files: Vec<LiveFile>,

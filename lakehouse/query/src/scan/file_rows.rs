@@ -12,19 +12,19 @@ use super::{FileTask, TableScan, source};
 use crate::error::{ErrorKind, Result};
 
 /// The rows of one file.
-pub struct FileRows {
+pub(crate) struct FileRows {
     batches: SendableRecordBatchStream,
     last_position: i64,
 }
 
 impl FileRows {
     /// The last column of `batches` holds the positions.
-    pub fn new(batches: SendableRecordBatchStream) -> Self {
+    pub(crate) fn new(batches: SendableRecordBatchStream) -> Self {
         Self { batches, last_position: -1 }
     }
 
     /// The next rows and their positions.
-    pub async fn next(&mut self) -> Result<Option<(RecordBatch, Int64Array)>> {
+    pub(crate) async fn next(&mut self) -> Result<Option<(RecordBatch, Int64Array)>> {
         let Some(mut batch) = self.batches.try_next().await? else { return Ok(None) };
         let positions = batch.remove_column(batch.num_columns() - 1);
         let positions = positions.as_primitive::<Int64Type>().clone();
@@ -41,12 +41,12 @@ impl FileRows {
 
 impl TableScan {
     /// Reads only the rows at these positions, which must ascend, of each file.
-    pub fn with_positions(self, positions: Arc<[u32]>) -> Self {
+    pub(crate) fn with_positions(self, positions: Arc<[u32]>) -> Self {
         Self { positions: Some(positions), ..self }
     }
 
     /// Reads some columns of one file without its deleted rows, and without planning a query.
-    pub fn read_file(
+    pub(crate) fn read_file(
         self,
         session: &SessionState,
         task: &FileTask,

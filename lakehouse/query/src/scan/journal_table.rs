@@ -30,7 +30,7 @@ struct Journal {
 }
 
 /// The journal of one catalog, as the query's caller may see it.
-pub fn journal_table(query: &Arc<Query>, catalog: &str) -> Result<Arc<dyn TableProvider>> {
+pub(crate) fn journal_table(query: &Arc<Query>, catalog: &str) -> Result<Arc<dyn TableProvider>> {
     let text = |name: &str| Field::new(name, DataType::Utf8, true);
     let schema = Arc::new(Schema::new(vec![
         Field::new(

@@ -40,7 +40,7 @@ pub(super) enum KeySet {
 
 impl KeySet {
     /// `batches` must be in the order of their ranks. The set's memory is added to `reservation`.
-    pub fn new(
+    pub(crate) fn new(
         types: &[DataType],
         batches: &[Keys],
         reservation: &MemoryReservation,
@@ -96,7 +96,7 @@ impl KeySet {
     }
 
     /// Clears the bit of each row whose key is in a file of a higher rank than `after`.
-    pub fn clear_deleted(
+    pub(crate) fn clear_deleted(
         &self,
         columns: &[ArrayRef],
         after: Rank,

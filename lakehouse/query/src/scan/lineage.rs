@@ -18,7 +18,7 @@ use super::plan::LiveFile;
 use crate::lakehouse::Table;
 
 /// `_row_id` and `_last_updated_sequence_number` if the table has row lineage, under names that its columns lack.
-pub fn lineage_fields(table: &Table) -> Vec<NestedFieldRef> {
+pub(crate) fn lineage_fields(table: &Table) -> Vec<NestedFieldRef> {
     if table.format_version < FormatVersion::V3 {
         return Vec::new();
     }
@@ -35,7 +35,7 @@ pub fn lineage_fields(table: &Table) -> Vec<NestedFieldRef> {
 
 impl TableScan {
     /// [`TableScan::with_row_ids`], followed by the [`lineage_fields`].
-    pub fn with_lineage(self) -> Self {
+    pub(crate) fn with_lineage(self) -> Self {
         let scan = self.with_row_ids();
         let mut fields = scan.columns.fields().to_vec();
         for field in lineage_fields(&scan.table) {

@@ -19,7 +19,7 @@ use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::Table;
 
 /// The table property that gives field IDs to the columns of files without them.
-pub const NAME_MAPPING_PROPERTY: &str = "schema.name-mapping.default";
+pub(crate) const NAME_MAPPING_PROPERTY: &str = "schema.name-mapping.default";
 
 /// One level of a name mapping.
 type Names = [Arc<MappedField>];
@@ -46,7 +46,7 @@ pub(super) struct FileMapping<'a> {
 }
 
 impl<'a> FileMapping<'a> {
-    pub fn new(
+    pub(crate) fn new(
         table: &Table,
         names: &'a Names,
         file: &'a LiveFile,
@@ -63,13 +63,13 @@ impl<'a> FileMapping<'a> {
     }
 
     /// Where the values of a top-level field come from.
-    pub fn member(&self, field: &NestedField) -> Result<Member> {
+    pub(crate) fn member(&self, field: &NestedField) -> Result<Member> {
         self.find(field, column(field)?.data_type(), self.schema.fields(), self.names)
     }
 
     /// Computes a top-level field from the columns of [`Self::schema`].
     /// DataFusion prunes by the statistics of a plain or widened column, but not of a converted one.
-    pub fn expression(&self, field: &NestedField) -> Result<Arc<dyn PhysicalExpr>> {
+    pub(crate) fn expression(&self, field: &NestedField) -> Result<Arc<dyn PhysicalExpr>> {
         let (index, conversion) = match self.member(field)? {
             Member::Constant(value) => return Ok(lit(value)),
             Member::Stored(index, conversion) => (index, conversion),

@@ -67,7 +67,7 @@ impl FileOpener for Opener {
 }
 
 impl Opener {
-    pub fn new(source: IcebergSource, has_limit: bool) -> Result<Self> {
+    pub(crate) fn new(source: IcebergSource, has_limit: bool) -> Result<Self> {
         let needed = source.projection.column_indices();
         let needed_schema = Arc::new(source.columns.table_schema().project(&needed)?);
         let projection = source.projection.clone();

@@ -19,19 +19,19 @@ impl OverwriteCheck {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn record(&self, etag: &str) {
+    pub(crate) fn record(&self, etag: &str) {
         let mut state = self.state();
         if state.first_etag.get_or_insert_with(|| etag.to_owned()).as_str() != etag {
             state.is_overwritten = true;
         }
     }
 
-    pub fn is_overwritten(&self) -> bool {
+    pub(crate) fn is_overwritten(&self) -> bool {
         self.state().is_overwritten
     }
 
     /// Records the use of a cached chunk, or returns false if the file has been overwritten.
-    pub fn try_use_cache(&self) -> bool {
+    pub(crate) fn try_use_cache(&self) -> bool {
         let mut state = self.state();
         if !state.is_overwritten {
             state.has_used_cache = true;
@@ -39,7 +39,7 @@ impl OverwriteCheck {
         !state.is_overwritten
     }
 
-    pub fn has_used_cache(&self) -> bool {
+    pub(crate) fn has_used_cache(&self) -> bool {
         self.state().has_used_cache
     }
 }

@@ -57,12 +57,12 @@ pub(super) struct Packed {
 
 impl Packed {
     /// The values as they are.
-    pub fn plain(array: ArrayRef) -> Self {
+    pub(crate) fn plain(array: ArrayRef) -> Self {
         Self { array, encoding: Encoding::Values }
     }
 
     /// A compact copy. It shares no buffer with `array`, whose buffers are charged to a query and may be whole pages.
-    pub fn copy_of(array: &dyn Array) -> Result<Self> {
+    pub(crate) fn copy_of(array: &dyn Array) -> Result<Self> {
         assert!(array.len() <= PACKED_ROWS_MAX);
         let narrowed = match array.data_type() {
             DataType::Utf8View => return pack_strings(array.as_string_view()),
@@ -83,7 +83,7 @@ impl Packed {
         Ok(Self::plain(copy))
     }
 
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let dictionary_bytes = match &self.encoding {
             Encoding::Codes(values) => values.get_array_memory_size(),
             _ => 0,
@@ -91,14 +91,14 @@ impl Packed {
         OVERHEAD_BYTES + self.array.get_array_memory_size() + dictionary_bytes
     }
 
-    pub fn slice(&self, offset: usize, rows: usize) -> Self {
+    pub(crate) fn slice(&self, offset: usize, rows: usize) -> Self {
         if rows == self.array.len() {
             return self.clone();
         }
         Self { array: self.array.slice(offset, rows), encoding: self.encoding.clone() }
     }
 
-    pub fn retain(&mut self, rows: &FilterPredicate) -> Result<()> {
+    pub(crate) fn retain(&mut self, rows: &FilterPredicate) -> Result<()> {
         // Selecting text copies its bytes, which is faster than making all views only if few rows are left.
         if matches!(self.encoding, Encoding::Text) && rows.count() > self.array.len() / 8 {
             self.unpack()?;
@@ -108,7 +108,7 @@ impl Packed {
     }
 
     /// The values, which are kept for the next call.
-    pub fn unpack(&mut self) -> Result<ArrayRef> {
+    pub(crate) fn unpack(&mut self) -> Result<ArrayRef> {
         match &self.encoding {
             Encoding::Values => {}
             Encoding::Text => *self = Self::plain(cast(&self.array, &DataType::Utf8View)?),
@@ -119,7 +119,7 @@ impl Packed {
     }
 
     /// The rows whose value passes `test`, if there are so few distinct values that it pays to test each only once.
-    pub fn test_distinct(
+    pub(crate) fn test_distinct(
         &self,
         test: impl FnOnce(ArrayRef) -> Result<BooleanBuffer>,
     ) -> Result<Option<BooleanBuffer>> {
@@ -145,13 +145,13 @@ pub(super) struct Batches {
 }
 
 impl Batches {
-    pub fn push(&mut self, batch: Packed) -> Result<()> {
+    pub(crate) fn push(&mut self, batch: Packed) -> Result<()> {
         self.loose_bytes += batch.memory_bytes();
         self.all.push(batch);
         if self.loose_bytes >= BLOCK_BYTES { self.gather() } else { Ok(()) }
     }
 
-    pub fn finish(mut self) -> Result<Vec<Packed>> {
+    pub(crate) fn finish(mut self) -> Result<Vec<Packed>> {
         self.gather()?;
         Ok(self.all)
     }

@@ -21,7 +21,7 @@ pub(super) struct PackedRows {
 }
 
 impl PackedRows {
-    pub fn retain(&mut self, kept: &BooleanArray) -> Result<()> {
+    pub(crate) fn retain(&mut self, kept: &BooleanArray) -> Result<()> {
         let mut filter = FilterBuilder::new(kept);
         if self.columns.len() > 1 {
             filter = filter.optimize();
@@ -32,7 +32,7 @@ impl PackedRows {
     }
 
     /// Removes the columns from `first` on, and returns their values.
-    pub fn unpack_from(&mut self, first: usize) -> Result<Vec<ArrayRef>> {
+    pub(crate) fn unpack_from(&mut self, first: usize) -> Result<Vec<ArrayRef>> {
         self.columns.drain(first..).map(|mut column| column.unpack()).collect()
     }
 }
@@ -47,13 +47,17 @@ pub(super) struct PackedExpr {
 
 impl PackedExpr {
     /// `inputs` are the indexes of the columns that `expr` uses, in rows that have `schema`.
-    pub fn new(expr: Arc<dyn PhysicalExpr>, schema: &Schema, inputs: Vec<usize>) -> Result<Self> {
+    pub(crate) fn new(
+        expr: Arc<dyn PhysicalExpr>,
+        schema: &Schema,
+        inputs: Vec<usize>,
+    ) -> Result<Self> {
         let schema = Arc::new(schema.project(&inputs)?);
         Ok(Self { expr: reassign_expr_columns(expr, &schema)?, schema, inputs })
     }
 
     /// The batch on which [`Self::expr`] can be evaluated.
-    pub fn input(&self, rows: &mut PackedRows) -> Result<RecordBatch> {
+    pub(crate) fn input(&self, rows: &mut PackedRows) -> Result<RecordBatch> {
         let columns = self.inputs.iter().map(|&index| rows.columns[index].unpack());
         let columns = columns.collect::<Result<_>>()?;
         let options = RecordBatchOptions::new()
@@ -63,7 +67,7 @@ impl PackedExpr {
     }
 
     /// A bare column stays packed.
-    pub fn evaluate(&self, rows: &mut PackedRows) -> Result<Packed> {
+    pub(crate) fn evaluate(&self, rows: &mut PackedRows) -> Result<Packed> {
         if self.expr.is::<Column>() {
             return Ok(rows.columns[self.inputs[0]].clone());
         }

@@ -16,7 +16,7 @@ pub(super) const MANIFESTS_IN_FLIGHT_MAX: usize = 16;
 
 /// A data file and the delete files that apply to it.
 #[derive(Clone, Debug)]
-pub struct FileTask {
+pub(crate) struct FileTask {
     pub data: LiveFile,
     pub deletes: Vec<LiveFile>,
 }
@@ -30,7 +30,7 @@ impl FileTask {
 
 /// A file of a snapshot.
 #[derive(Clone, Debug)]
-pub struct LiveFile {
+pub(crate) struct LiveFile {
     pub entry: ManifestEntryRef,
     /// The partition spec of the file's manifest.
     pub spec_id: i32,

@@ -17,7 +17,7 @@ use super::plan::{LiveFile, damaged};
 use super::storage::Storage;
 
 /// Follows the length of a deletion vector.
-pub const VECTOR_MAGIC: [u8; 4] = [0xd1, 0xd3, 0x39, 0x64];
+pub(crate) const VECTOR_MAGIC: [u8; 4] = [0xd1, 0xd3, 0x39, 0x64];
 
 /// What one delete file deletes. Positions beyond 32 bits are left out: such data files are refused.
 pub(super) struct Positions {
@@ -27,7 +27,7 @@ pub(super) struct Positions {
 }
 
 impl Positions {
-    pub async fn load(storage: Arc<Storage>, file: LiveFile) -> Result<Self> {
+    pub(crate) async fn load(storage: Arc<Storage>, file: LiveFile) -> Result<Self> {
         let by_file = match file.entry.file_format() {
             DataFileFormat::Puffin => read_vector(&storage, &file).await?,
             _ => read_rows(&storage, &file).await?,
@@ -98,7 +98,7 @@ fn parse_vector(blob: &[u8]) -> Option<RoaringBitmap> {
 }
 
 /// The checksum of a deletion vector.
-pub fn crc32(bytes: &[u8]) -> u32 {
+pub(crate) fn crc32(bytes: &[u8]) -> u32 {
     let mut crc = flate2::Crc::new();
     crc.update(bytes);
     crc.sum()

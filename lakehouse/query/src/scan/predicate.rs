@@ -29,7 +29,7 @@ pub(super) enum Value<'a> {
 
 impl<'a> Value<'a> {
     /// `None` if the literal is useless as a bound: NaN, or a UUID, which writers order differently.
-    pub fn of(literal: &'a PrimitiveLiteral) -> Option<Self> {
+    pub(crate) fn of(literal: &'a PrimitiveLiteral) -> Option<Self> {
         Some(match literal {
             _ if literal.is_nan() => return None,
             PrimitiveLiteral::Boolean(value) => Self::Integer((*value).into()),
@@ -115,7 +115,7 @@ pub(super) struct Summary<'a> {
 }
 
 impl Test {
-    pub fn may_match(&self, summary: &Summary<'_>) -> bool {
+    pub(crate) fn may_match(&self, summary: &Summary<'_>) -> bool {
         match self {
             Self::Null => summary.may_have_null,
             Self::NotNull => summary.may_have_value,
@@ -138,12 +138,12 @@ fn is_less<'a>(left: &Option<Value<'a>>, right: &Option<Value<'a>>) -> bool {
 
 impl Predicate {
     /// From filters on the columns of `schema`, all of which a row must pass.
-    pub fn new(filters: &[Expr], schema: &Schema) -> Self {
+    pub(crate) fn new(filters: &[Expr], schema: &Schema) -> Self {
         Self::And(filters.iter().map(|filter| convert(filter, schema, 0)).collect())
     }
 
     /// Whether a row may match, given whether each test may.
-    pub fn may_match(&self, test: &impl Fn(i32, &PrimitiveType, &Test) -> bool) -> bool {
+    pub(crate) fn may_match(&self, test: &impl Fn(i32, &PrimitiveType, &Test) -> bool) -> bool {
         match self {
             Self::Always => true,
             Self::And(parts) => parts.iter().all(|part| part.may_match(test)),
@@ -153,7 +153,7 @@ impl Predicate {
     }
 
     /// Replaces each test.
-    pub fn map(&self, replace: &impl Fn(i32, &PrimitiveType, &Test) -> Self) -> Self {
+    pub(crate) fn map(&self, replace: &impl Fn(i32, &PrimitiveType, &Test) -> Self) -> Self {
         match self {
             Self::Always => Self::Always,
             Self::And(parts) => Self::And(parts.iter().map(|part| part.map(replace)).collect()),

@@ -24,7 +24,7 @@ pub(super) struct PartitionFilter {
 
 impl PartitionFilter {
     /// Holds for the partition of every row for which `predicate` holds.
-    pub fn new(predicate: &Predicate, spec: &PartitionSpec) -> Self {
+    pub(crate) fn new(predicate: &Predicate, spec: &PartitionSpec) -> Self {
         let predicate = predicate.map(&|id, source, test| {
             let fields = (0..).zip(spec.fields()).filter(|(_, field)| field.source_id == id);
             let parts =
@@ -34,7 +34,7 @@ impl PartitionFilter {
         Self { predicate, doubts_null: spec.fields().iter().map(may_have_false_nulls).collect() }
     }
 
-    pub fn may_match_manifest(&self, manifest: &ManifestFile) -> bool {
+    pub(crate) fn may_match_manifest(&self, manifest: &ManifestFile) -> bool {
         let summaries = manifest.partitions.as_deref().unwrap_or_default();
         if summaries.len() != self.doubts_null.len() {
             return true;
@@ -57,7 +57,7 @@ impl PartitionFilter {
         })
     }
 
-    pub fn may_match_file(&self, file: &DataFile) -> bool {
+    pub(crate) fn may_match_file(&self, file: &DataFile) -> bool {
         self.predicate.may_match(&|index, _, test| {
             let literal = match file.partition().fields().get(index as usize) {
                 Some(Some(Literal::Primitive(literal))) => Some(literal),

@@ -15,7 +15,7 @@ use crate::lakehouse::Table;
 
 /// The scans of one table's current snapshot. Clones share them.
 #[derive(Clone, Default)]
-pub struct Reads {
+pub(crate) struct Reads {
     state: Arc<Mutex<State>>,
     /// Scans do not share it, because a probe owns its scans.
     isolation: Arc<Mutex<Isolation>>,
@@ -54,7 +54,7 @@ struct Scan {
 
 impl TableScan {
     /// Records what the scan reads in `reads`.
-    pub fn with_reads(self, reads: Option<Reads>) -> Self {
+    pub(crate) fn with_reads(self, reads: Option<Reads>) -> Self {
         let reads = reads.map(|it| Reads { state: it.state, isolation: Arc::default() });
         Self { reads, ..self }
     }
@@ -76,14 +76,14 @@ impl TableScan {
 
 impl Reads {
     /// The reads of a statement that does not record them.
-    pub fn unknown() -> Self {
+    pub(crate) fn unknown() -> Self {
         let reads = Self::default();
         reads.record_unknown();
         reads
     }
 
     /// Forgets everything, before the statement runs again.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         *self.state() = State::default();
         self.isolate(Isolation::Files);
     }
@@ -94,18 +94,22 @@ impl Reads {
     }
 
     /// Records a read that is not a scan of the current snapshot.
-    pub fn record_unknown(&self) {
+    pub(crate) fn record_unknown(&self) {
         self.state().is_incomplete = true;
     }
 
     /// The files that were read, some perhaps twice, if they are all known.
-    pub fn files(&self) -> Option<Vec<FileTask>> {
+    pub(crate) fn files(&self) -> Option<Vec<FileTask>> {
         Some(self.scans()?.iter().flat_map(|scan| scan.files.iter().cloned()).collect())
     }
 
     /// Whether a statement that deletes from the files at `changed` may be committed to `table`, which must have the
     /// same schema.
-    pub async fn still_hold_in(&self, table: &Table, changed: &HashSet<&str>) -> Result<bool> {
+    pub(crate) async fn still_hold_in(
+        &self,
+        table: &Table,
+        changed: &HashSet<&str>,
+    ) -> Result<bool> {
         let Some(scans) = self.scans() else { return Ok(false) };
         let isolation = self.isolation.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut doubtful = Vec::new();
@@ -163,7 +167,7 @@ pub(crate) async fn current_files(table: &Table, filters: &[Expr]) -> Result<Vec
 }
 
 /// Whether two lists that are sorted by location have the same data files, row IDs and deletes.
-pub fn are_same_rows(left: &[FileTask], right: &[FileTask]) -> bool {
+pub(crate) fn are_same_rows(left: &[FileTask], right: &[FileTask]) -> bool {
     fn identity(file: &LiveFile) -> (&str, Option<i64>, i64) {
         (file.entry.file_path(), file.entry.data_file().content_offset(), file.sequence_number())
     }

@@ -19,12 +19,12 @@ const FOOTERS_IN_FLIGHT_MAX: usize = 16;
 type Owners = BTreeMap<(Option<i32>, String), BTreeSet<i32>>;
 
 /// Whether two names differ at most in letter case.
-pub fn are_alike(left: &str, right: &str) -> bool {
+pub(crate) fn are_alike(left: &str, right: &str) -> bool {
     left.to_lowercase() == right.to_lowercase()
 }
 
 /// The names by which a snapshot's files without field IDs might supply the wrong field of `schema`.
-pub fn doubtful_names(
+pub(crate) fn doubtful_names(
     metadata: &TableMetadata,
     snapshot: &Snapshot,
     schema: &Schema,
@@ -137,7 +137,11 @@ pub(super) async fn check_time_travel(
 
 /// A field of the snapshot to which `CREATE OR REPLACE TABLE` has given a new ID, so that it would be null in
 /// `schema`. A column that was dropped and added again is meant to be null.
-pub fn replaced_column(table: &Table, snapshot: &Snapshot, schema: &Schema) -> Option<String> {
+pub(crate) fn replaced_column(
+    table: &Table,
+    snapshot: &Snapshot,
+    schema: &Schema,
+) -> Option<String> {
     let metadata = &table.metadata;
     let own = metadata.schema_by_id(snapshot.schema_id()?)?;
     let lost = own.field_id_to_name_map().iter().filter(|it| schema.field_by_id(*it.0).is_none());

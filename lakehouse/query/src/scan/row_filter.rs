@@ -46,7 +46,7 @@ struct Condition {
 
 impl RowFilter {
     /// The dynamic and the simple parts of `predicate` that need only the columns of `schema`.
-    pub fn new(predicate: Option<&Arc<dyn PhysicalExpr>>, schema: &Schema) -> Result<Self> {
+    pub(crate) fn new(predicate: Option<&Arc<dyn PhysicalExpr>>, schema: &Schema) -> Result<Self> {
         let mut conditions = Vec::new();
         for part in predicate.into_iter().flat_map(split_conjunction) {
             let is_dynamic = DynamicFilterTracking::classify(part).contains_dynamic_filter();
@@ -64,7 +64,7 @@ impl RowFilter {
     }
 
     /// Precedes a file of about so many `rows`.
-    pub fn prepare(&mut self, rows: usize) {
+    pub(crate) fn prepare(&mut self, rows: usize) {
         for Condition { test, table, .. } in &self.conditions {
             if table.get().is_none()
                 && let Some(new) = TruthTable::new(&test.expr, &test.schema, rows)
@@ -76,7 +76,7 @@ impl RowFilter {
         self.conditions.sort_by_key(|it| (it.table.get().is_none(), it.is_dynamic));
     }
 
-    pub fn apply(&mut self, rows: &mut PackedRows) -> Result<()> {
+    pub(crate) fn apply(&mut self, rows: &mut PackedRows) -> Result<()> {
         // The conditions that have been evaluated but have not yet removed rows, and the rows that pass them.
         let (mut pending, mut kept) = (Vec::new(), None::<BooleanBuffer>);
         for condition in &mut self.conditions {

@@ -29,7 +29,7 @@ pub(super) struct Pruner {
 
 impl Pruner {
     /// `predicate` refers to the columns of `file`. What it rules out is counted in `scan`, for `EXPLAIN ANALYZE`.
-    pub fn new(
+    pub(crate) fn new(
         predicate: Arc<dyn PhysicalExpr>,
         file: &ArrowReaderMetadata,
         location: &str,
@@ -48,7 +48,7 @@ impl Pruner {
     }
 
     /// Removes row groups and pages from `plan`.
-    pub fn prune(&mut self, plan: ParquetAccessPlan) -> ParquetAccessPlan {
+    pub(crate) fn prune(&mut self, plan: ParquetAccessPlan) -> ParquetAccessPlan {
         let plan = self.prune_row_groups(plan, &self.metrics.clone());
         let (schema, footer) = (self.file.schema(), self.file.metadata());
         if self.on_statistics.is_none()
@@ -63,7 +63,7 @@ impl Pruner {
     }
 
     /// Removes further row groups if a dynamic filter has changed.
-    pub fn update(&mut self, plan: &mut ParquetAccessPlan) {
+    pub(crate) fn update(&mut self, plan: &mut ParquetAccessPlan) {
         let before = plan.row_group_index_iter().count();
         if before > 0 && self.tracking.watcher().is_some_and(|watcher| watcher.changed()) {
             // These row groups have already been counted as matched.
@@ -93,7 +93,7 @@ impl Pruner {
     }
 
     /// Whether the Bloom filters of a row group allow a match. One that cannot be read allows everything.
-    pub async fn passes_bloom_filters(&mut self, reader: &DataReader, group: usize) -> bool {
+    pub(crate) async fn passes_bloom_filters(&mut self, reader: &DataReader, group: usize) -> bool {
         let Some(test) = &self.on_statistics else { return true };
         let (schema, leaves) = (self.file.schema(), self.file.parquet_schema());
         let mut filters = BloomFilterStatistics::new();

@@ -17,7 +17,7 @@ use crate::error::{ErrorKind, Result};
 const UUID_BYTES: i32 = 16;
 
 /// The columns that a scan in `schema` returns, without field IDs.
-pub fn arrow_schema(schema: &iceberg::spec::Schema) -> Result<SchemaRef> {
+pub(crate) fn arrow_schema(schema: &iceberg::spec::Schema) -> Result<SchemaRef> {
     let columns = schema.as_struct().fields().iter().map(|field| column(field));
     Ok(Arc::new(Schema::new(columns.collect::<Result<Fields>>()?)))
 }
@@ -32,7 +32,7 @@ pub(super) fn column(field: &NestedField) -> Result<Field> {
 }
 
 /// The fields directly within a type.
-pub fn children(field_type: &Type) -> Vec<NestedFieldRef> {
+pub(crate) fn children(field_type: &Type) -> Vec<NestedFieldRef> {
     match field_type {
         Type::Struct(members) => members.fields().to_vec(),
         Type::List(list) => vec![list.element_field.clone()],
@@ -54,7 +54,7 @@ fn entry_fields(map: &MapType) -> Result<Fields> {
 }
 
 /// The Arrow type of a nested field of this type.
-pub fn arrow_type(field_type: &Type) -> Result<DataType> {
+pub(crate) fn arrow_type(field_type: &Type) -> Result<DataType> {
     Ok(match field_type {
         Type::Primitive(primitive) => primitive_type(primitive)?,
         Type::Struct(members) => DataType::Struct(struct_fields(members)?),
@@ -95,7 +95,7 @@ fn primitive_type(primitive: &PrimitiveType) -> Result<DataType> {
 }
 
 /// A default or partition value, of the type that [`arrow_type`] gives. `None` is null.
-pub fn literal_value(literal: Option<&Literal>, field_type: &Type) -> Result<ScalarValue> {
+pub(crate) fn literal_value(literal: Option<&Literal>, field_type: &Type) -> Result<ScalarValue> {
     let data_type = arrow_type(field_type)?;
     let Some(literal) = literal else { return Ok(ScalarValue::try_new_null(&data_type)?) };
     let value = match (literal, field_type, &data_type) {

@@ -13,7 +13,7 @@ use super::schema::primitive_value;
 const VARIABLE_VALUE_BYTES: usize = 32;
 
 /// The likely size of a value in memory.
-pub fn value_bytes(data_type: &DataType) -> usize {
+pub(crate) fn value_bytes(data_type: &DataType) -> usize {
     data_type.primitive_width().unwrap_or(VARIABLE_VALUE_BYTES)
 }
 

@@ -66,16 +66,20 @@ pub(crate) fn check_format(file: &LiveFile) -> Result<()> {
 }
 
 impl Storage {
-    pub fn new(table: Arc<Table>, query: Weak<Query>, memory: Arc<dyn MemoryPool>) -> Result<Self> {
+    pub(crate) fn new(
+        table: Arc<Table>,
+        query: Weak<Query>,
+        memory: Arc<dyn MemoryPool>,
+    ) -> Result<Self> {
         Ok(Self { names: name_mapping(&table)?, table, query, memory })
     }
 
     /// For rows that are read in this schema, which may be an earlier one.
-    pub fn in_schema(self, schema: &iceberg::spec::Schema) -> Self {
+    pub(crate) fn in_schema(self, schema: &iceberg::spec::Schema) -> Self {
         Self { names: mapping_in(schema, &self.table.metadata, self.names), ..self }
     }
 
-    pub fn mapping<'a>(
+    pub(crate) fn mapping<'a>(
         &'a self,
         file: &'a LiveFile,
         footer: &ParquetMetaData,
@@ -84,11 +88,11 @@ impl Storage {
     }
 
     /// An empty share of the query's memory, for deletes.
-    pub fn reservation(&self) -> MemoryReservation {
+    pub(crate) fn reservation(&self) -> MemoryReservation {
         MemoryConsumer::new("IcebergDeletes").register(&self.memory)
     }
 
-    pub fn count(&self, files: u64, bytes: u64) {
+    pub(crate) fn count(&self, files: u64, bytes: u64) {
         if let Some(query) = self.query.upgrade() {
             query.progress().files_read.fetch_add(files, Ordering::Relaxed);
             query.progress().bytes_read.fetch_add(bytes, Ordering::Relaxed);
@@ -96,14 +100,14 @@ impl Storage {
     }
 
     /// A delete file or a part of one.
-    pub async fn read(&self, file: &LiveFile, range: Option<Range<u64>>) -> Result<Bytes> {
+    pub(crate) async fn read(&self, file: &LiveFile, range: Option<Range<u64>>) -> Result<Bytes> {
         let bytes = self.table.read_entry(&file.entry, range).await?;
         self.count(1, bytes.len() as u64);
         Ok(bytes)
     }
 
     /// Passes the values of `fields` in a Parquet delete file to `visit`, batch by batch.
-    pub async fn read_deletes(
+    pub(crate) async fn read_deletes(
         &self,
         file: &LiveFile,
         fields: &[NestedFieldRef],
@@ -167,7 +171,7 @@ pub(super) struct DataReader {
 
 impl DataReader {
     /// Fails if the scan has used cached columns, and has seen more than one ETag.
-    pub async fn check_etag(&self, etag: &str) -> ParquetResult<()> {
+    pub(crate) async fn check_etag(&self, etag: &str) -> ParquetResult<()> {
         self.overwrites.record(etag);
         if self.overwrites.is_overwritten() {
             self.storage.table.forget_footer(&self.path, &self.entry).boxed().await;

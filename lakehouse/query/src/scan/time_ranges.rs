@@ -34,7 +34,7 @@ pub(super) struct DerivedTime<'a> {
 }
 
 impl<'a> DerivedTime<'a> {
-    pub fn of(expr: &Expr, schema: &'a Schema) -> Option<Self> {
+    pub(crate) fn of(expr: &Expr, schema: &'a Schema) -> Option<Self> {
         if let Some(field) = field(expr, schema) {
             let unit = unit_of(&arrow_type(&field.field_type).ok()?)?;
             return Some(Self { field, field_unit: unit, unit, steps: Vec::new() });
@@ -93,7 +93,7 @@ impl<'a> DerivedTime<'a> {
     }
 
     /// The range of the field, in its own unit, outside of which the result cannot be between `from` and `to`.
-    pub fn source_range(&self, from: Option<Value<'_>>, to: Option<Value<'_>>) -> Test {
+    pub(crate) fn source_range(&self, from: Option<Value<'_>>, to: Option<Value<'_>>) -> Test {
         let integer = |end: Option<Value<'_>>| match end {
             Some(Value::Integer(time)) => Some(time),
             _ => None,

@@ -32,7 +32,11 @@ pub(super) struct TruthTable {
 
 impl TruthTable {
     /// `None` if the filter has another form, may still change, or is too wide for so few `rows`.
-    pub fn new(filter: &Arc<dyn PhysicalExpr>, schema: &Schema, rows: usize) -> Option<Self> {
+    pub(crate) fn new(
+        filter: &Arc<dyn PhysicalExpr>,
+        schema: &Schema,
+        rows: usize,
+    ) -> Option<Self> {
         let dynamic = filter.downcast_ref::<DynamicFilterPhysicalExpr>()?;
         let filter = dynamic.is_complete().then(|| dynamic.current().ok())??;
         let [column] = <[Column; 1]>::try_from(Vec::from_iter(collect_columns(&filter))).ok()?;
@@ -50,7 +54,7 @@ impl TruthTable {
     }
 
     /// The rows that pass. A null fails the comparison with the bounds.
-    pub fn evaluate(&self, rows: &RecordBatch) -> Result<BooleanBuffer> {
+    pub(crate) fn evaluate(&self, rows: &RecordBatch) -> Result<BooleanBuffer> {
         let column = rows.column(self.column);
         let (first, table) = (self.first, &self.passes[..]);
         let outside = table.len() as u64 - 1;

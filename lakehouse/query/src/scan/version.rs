@@ -8,7 +8,7 @@ use crate::lakehouse::Table;
 
 /// Selects a snapshot of a table.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Version {
+pub(crate) enum Version {
     /// The latest snapshot of the table's branch, which is usually `main`.
     Current,
     /// The snapshot with this ID.
@@ -21,7 +21,7 @@ pub enum Version {
 
 impl Version {
     /// The snapshot, unless the table has none, and the schema in which it is read.
-    pub fn resolve(&self, table: &Table) -> Result<(Option<SnapshotRef>, SchemaRef)> {
+    pub(crate) fn resolve(&self, table: &Table) -> Result<(Option<SnapshotRef>, SchemaRef)> {
         let metadata = &table.metadata;
         let missing = |what: String| {
             ErrorKind::NotFound.error(format!(

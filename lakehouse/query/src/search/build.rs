@@ -24,7 +24,7 @@ use crate::write::{self, IndexBlob};
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What `CREATE INDEX` reports.
-pub struct Summary {
+pub(crate) struct Summary {
     /// The live rows with a valid vector.
     pub rows: u64,
     /// The live rows whose vector is null or invalid.
@@ -100,7 +100,7 @@ pub(super) struct Job<'a> {
 
 impl<'a> Job<'a> {
     /// `None` if the field has no definition, or is no longer a column.
-    pub fn new(source: &'a Source, field_id: i32) -> Result<Option<Self>> {
+    pub(crate) fn new(source: &'a Source, field_id: i32) -> Result<Option<Self>> {
         let fields = source.scan.iceberg_schema().as_struct().fields();
         let Some(column) = fields.iter().position(|field| field.id == field_id) else {
             return Ok(None);
@@ -114,7 +114,7 @@ impl<'a> Job<'a> {
     }
 
     /// Builds and stores the index, unless it is up to date. Returns [`Summary::build`].
-    pub async fn run(&self, turn: OwnedMutexGuard<()>) -> Result<&'static str> {
+    pub(crate) async fn run(&self, turn: OwnedMutexGuard<()>) -> Result<&'static str> {
         let source = self.column.source;
         let Some(snapshot_id) = source.scan.snapshot_id() else { return Ok("none") };
         let previous = stored::find(source, self.field_id, &self.definition, Reach::Ancestors);
@@ -144,7 +144,7 @@ impl<'a> Job<'a> {
     }
 
     /// The live rows with a valid vector, and the other live rows.
-    pub async fn count_rows(&self) -> Result<(u64, u64)> {
+    pub(crate) async fn count_rows(&self) -> Result<(u64, u64)> {
         let selections = self.column.source.selections(None).await?;
         let (vectors, _permit) = self.column.load().await?;
         let VectorColumn { source, dimension, metric, .. } = self.column;

@@ -25,7 +25,11 @@ struct WholeColumn(Option<ArrayRef>);
 
 impl Source {
     /// The `columns` of `rows`, in that order. Each row is the index of a file and a position in it.
-    pub async fn take(&self, rows: &[(usize, u32)], columns: &[usize]) -> Result<RecordBatch> {
+    pub(crate) async fn take(
+        &self,
+        rows: &[(usize, u32)],
+        columns: &[usize],
+    ) -> Result<RecordBatch> {
         let mut by_file = BTreeMap::<usize, Vec<u32>>::new();
         for &(file, position) in rows {
             by_file.entry(file).or_default().push(position);

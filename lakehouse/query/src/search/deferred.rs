@@ -28,7 +28,7 @@ type Computed = BoxFuture<'static, Result<(RecordBatch, String)>>;
 
 /// What a statement needs of the table.
 #[derive(Clone)]
-pub struct Wanted {
+pub(crate) struct Wanted {
     /// The indexes of the columns to return.
     pub columns: Vec<usize>,
     /// Rows that fail one of these may be left out.
@@ -37,7 +37,7 @@ pub struct Wanted {
 
 /// The result of a table function, or a listing.
 #[derive(Clone)]
-pub struct Deferred {
+pub(crate) struct Deferred {
     name: &'static str,
     schema: SchemaRef,
     rows_max: usize,
@@ -48,7 +48,7 @@ pub struct Deferred {
 
 impl Deferred {
     /// `compute` must not own the query.
-    pub fn new(
+    pub(crate) fn new(
         name: &'static str,
         query: &Arc<Query>,
         schema: SchemaRef,
@@ -109,7 +109,7 @@ impl TableProvider for Deferred {
 }
 
 /// Slices of `rows`. Their `memory` is released with the stream.
-pub fn in_batches(
+pub(crate) fn in_batches(
     rows: RecordBatch,
     batch_rows: usize,
     memory: MemoryReservation,

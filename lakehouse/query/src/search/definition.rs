@@ -12,7 +12,7 @@ const SEARCH_LIST_MAX: usize = 100_000;
 
 /// How a column is indexed and searched.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Definition {
+pub(crate) struct Definition {
     /// The metric, and how the graph is built.
     pub parameters: Parameters,
     /// The length of the column's vectors. Those of another length are skipped.
@@ -38,7 +38,7 @@ struct Property {
 
 impl Definition {
     /// The definition for a field, if the table has one.
-    pub fn of(table: &Table, field_id: i32) -> Result<Option<Definition>> {
+    pub(crate) fn of(table: &Table, field_id: i32) -> Result<Option<Definition>> {
         let key = property_key(field_id);
         let Some(text) = table.metadata.properties().get(&key) else { return Ok(None) };
         Self::parse(text).map(Some).map_err(|cause| {
@@ -51,7 +51,7 @@ impl Definition {
     }
 
     /// The table property that records it.
-    pub fn property(&self, field_id: i32) -> (String, String) {
+    pub(crate) fn property(&self, field_id: i32) -> (String, String) {
         let Parameters { metric, degree, build_list, alpha } = self.parameters;
         let property = Property {
             kind: nilas_catalog_client::statistics::INDEX_BLOB_TYPE.to_owned(),

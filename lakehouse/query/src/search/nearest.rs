@@ -18,7 +18,7 @@ use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::Access;
 
 /// What to search for.
-pub struct Request<'a> {
+pub(crate) struct Request<'a> {
     /// The index of the column with the vectors.
     pub column: usize,
     /// The query vector.
@@ -30,7 +30,7 @@ pub struct Request<'a> {
 }
 
 /// The result of a search.
-pub struct Found {
+pub(crate) struct Found {
     /// By ascending distance. A hit's segment is an index into [`Source::files`], and its row a position.
     pub hits: Vec<Hit>,
     /// How the rows were found, for `EXPLAIN ANALYZE`.
@@ -41,12 +41,12 @@ pub struct Found {
 
 impl Found {
     /// The hits as [`Source::take`] takes them.
-    pub fn rows(&self) -> Vec<(usize, u32)> {
+    pub(crate) fn rows(&self) -> Vec<(usize, u32)> {
         self.hits.iter().map(|hit| (hit.segment, hit.row)).collect()
     }
 
     /// The vectors of the hits as lists of `element`, if they are cached and were not rounded.
-    pub fn vector_column(&self, element: &FieldRef) -> Option<ArrayRef> {
+    pub(crate) fn vector_column(&self, element: &FieldRef) -> Option<ArrayRef> {
         if *element.data_type() != DataType::Float32 {
             return None;
         }

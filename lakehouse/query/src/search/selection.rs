@@ -15,11 +15,11 @@ use crate::error::Result;
 const BATCH_ROWS_MAX: usize = 8192;
 
 /// Evaluates a condition on each row of a batch. Null counts as false.
-pub type Condition = Arc<dyn Fn(&RecordBatch) -> Result<BooleanArray> + Send + Sync>;
+pub(crate) type Condition = Arc<dyn Fn(&RecordBatch) -> Result<BooleanArray> + Send + Sync>;
 
 /// A condition on rows that always gives the same result.
 #[derive(Clone)]
-pub struct Filter {
+pub(crate) struct Filter {
     /// Equal only for filters that match the same rows in the same schema.
     pub identity: [u8; 32],
     /// The table's columns that `matches` gets, in this order.
@@ -48,7 +48,7 @@ impl Filter {
 
 impl Source {
     /// The positions of a file's rows that are not deleted and pass `filter`. `None` stands for all rows.
-    pub async fn selection(
+    pub(crate) async fn selection(
         &self,
         file: usize,
         filter: Option<&Filter>,
@@ -60,7 +60,10 @@ impl Source {
     }
 
     /// [`Source::selection`] for every file.
-    pub async fn selections(&self, filter: Option<&Filter>) -> Result<Vec<Option<Arc<RowSet>>>> {
+    pub(crate) async fn selections(
+        &self,
+        filter: Option<&Filter>,
+    ) -> Result<Vec<Option<Arc<RowSet>>>> {
         Self::load_each(self.files().len(), |file| self.selection(file, filter)).await
     }
 

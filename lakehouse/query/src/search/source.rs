@@ -53,7 +53,7 @@ struct Listing {
 }
 
 /// A snapshot that the query's caller may read.
-pub struct Source {
+pub(crate) struct Source {
     /// The query that reads it.
     pub query: Arc<Query>,
     /// Its table and schema.
@@ -67,7 +67,7 @@ pub struct Source {
 }
 
 /// The table in `namespace.table` or `namespace.table@version`, and the version if there is one.
-pub fn parse_name(
+pub(crate) fn parse_name(
     query: &Query,
     text: &str,
     defaults: &NameDefaults,
@@ -84,7 +84,7 @@ pub fn parse_name(
 
 impl Source {
     /// Loads the table that `text` names, in the form of [`parse_name`].
-    pub async fn open(query: &Arc<Query>, text: &str) -> Result<Source> {
+    pub(crate) async fn open(query: &Arc<Query>, text: &str) -> Result<Source> {
         query.permit(Access::Read)?;
         let (name, version) = parse_name(query, text, &query.options.defaults)?;
         let table = query.load(&name, Access::Read).await?;
@@ -93,7 +93,7 @@ impl Source {
     }
 
     /// Lists the files of the scan's snapshot, and fails unless the caller may read them all.
-    pub async fn new(query: &Arc<Query>, scan: TableScan) -> Result<Source> {
+    pub(crate) async fn new(query: &Arc<Query>, scan: TableScan) -> Result<Source> {
         let table = scan.table();
         let listing = match scan.snapshot() {
             None => Arc::default(),
@@ -113,32 +113,32 @@ impl Source {
     }
 
     /// The table.
-    pub fn table(&self) -> &Arc<Table> {
+    pub(crate) fn table(&self) -> &Arc<Table> {
         self.scan.table()
     }
 
     /// The snapshot's data files, sorted by location. Other methods take an index into them.
-    pub fn files(&self) -> &[FileTask] {
+    pub(crate) fn files(&self) -> &[FileTask] {
         &self.listing.tasks
     }
 
     /// The number of rows in the data files, including deleted ones.
-    pub fn rows(&self) -> u64 {
+    pub(crate) fn rows(&self) -> u64 {
         self.listing.rows
     }
 
     /// Identifies the snapshot and its schema in cache keys.
-    pub fn key(&self) -> [u8; 32] {
+    pub(crate) fn key(&self) -> [u8; 32] {
         digest((self.schema_key, self.scan.snapshot().map(|snapshot| snapshot_key(snapshot))))
     }
 
     /// Waits until `bytes` may be loaded into the cache. Hold the permit until they are no longer in use.
-    pub async fn reserve(&self, bytes: u64) -> SemaphorePermit<'_> {
+    pub(crate) async fn reserve(&self, bytes: u64) -> SemaphorePermit<'_> {
         self.query.service.searches.reserve(bytes).await
     }
 
     /// Reads some columns of a file's live rows, past the cache.
-    pub fn read(&self, file: usize, columns: &[usize]) -> Result<FileRows> {
+    pub(crate) fn read(&self, file: usize, columns: &[usize]) -> Result<FileRows> {
         self.scan.clone().read_file(self.session(), &self.files()[file], columns)
     }
 
@@ -168,12 +168,12 @@ impl Source {
     }
 
     /// The number of rows in a file, including deleted ones.
-    pub fn file_rows(&self, file: usize) -> usize {
+    pub(crate) fn file_rows(&self, file: usize) -> usize {
         self.files()[file].data.entry.record_count() as usize
     }
 
     /// Takes `bytes` of the query's memory until the result is dropped.
-    pub fn charge(&self, purpose: &str, bytes: usize) -> Result<MemoryReservation> {
+    pub(crate) fn charge(&self, purpose: &str, bytes: usize) -> Result<MemoryReservation> {
         let reservation = crate::write::reservation(&self.query, purpose);
         reservation.try_grow(bytes)?;
         Ok(reservation)

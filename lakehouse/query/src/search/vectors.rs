@@ -29,7 +29,7 @@ const INDEX_ROW_BYTES: u64 = 16;
 const SAMPLE_ROWS: u64 = 1000;
 
 /// The field ID of a column, if it holds vectors.
-pub fn vector_field(scan: &TableScan, column: usize) -> Result<i32> {
+pub(crate) fn vector_field(scan: &TableScan, column: usize) -> Result<i32> {
     let field = &scan.iceberg_schema().as_struct().fields()[column];
     let found = match &*field.field_type {
         Type::List(list) => match &*list.element_field.field_type {
@@ -57,7 +57,7 @@ pub(super) struct VectorColumn<'a> {
 impl<'a> VectorColumn<'a> {
     /// The size of the vectors together with an index of this degree, or with none for 0. Fails unless they fit the cache.
     /// They count as floats, which a build needs and which any file may have to be cached as.
-    pub fn check_size(&self, degree: u32) -> Result<u64> {
+    pub(crate) fn check_size(&self, degree: u32) -> Result<u64> {
         let row_bytes = INDEX_ROW_BYTES + u64::from(degree) * size_of::<u32>() as u64;
         let index_bytes =
             if degree == 0 { 0 } else { self.source.rows().saturating_mul(row_bytes) };
@@ -77,7 +77,7 @@ impl<'a> VectorColumn<'a> {
     }
 
     /// The vectors of every file. If some had to be loaded, also the permit for their memory.
-    pub async fn load(&self) -> Result<(Vec<Arc<Column>>, Option<SemaphorePermit<'a>>)> {
+    pub(crate) async fn load(&self) -> Result<(Vec<Arc<Column>>, Option<SemaphorePermit<'a>>)> {
         let (count, table) = (self.source.files().len(), self.source.table());
         let mut found = Vec::with_capacity(count);
         while found.len() < count
@@ -96,7 +96,7 @@ impl<'a> VectorColumn<'a> {
     }
 
     /// The files of the snapshot as a search takes them.
-    pub fn parts(
+    pub(crate) fn parts(
         &self,
         columns: &'a [Arc<Column>],
         selections: &'a [Option<Arc<RowSet>>],

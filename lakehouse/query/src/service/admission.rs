@@ -19,7 +19,7 @@ const DESCRIPTION_BYTES_MAX: usize = 4096;
 
 /// What a query has done so far.
 #[derive(Debug, Default)]
-pub struct Progress {
+pub(crate) struct Progress {
     /// Data files that were opened.
     pub files_read: AtomicU64,
     /// Bytes that were read from them.
@@ -33,7 +33,7 @@ pub struct Progress {
 }
 
 /// A query in the list.
-pub struct Entry {
+pub(crate) struct Entry {
     /// Unique among all processes.
     pub id: String,
     /// The start of the statement, or the kind of request.
@@ -64,7 +64,7 @@ impl Callers {
 }
 
 /// The queries of all callers.
-pub struct Admission {
+pub(crate) struct Admission {
     callers: Callers,
     running_max: usize,
     queued_max: usize,
@@ -72,7 +72,7 @@ pub struct Admission {
 }
 
 /// Numbers of queries, for the metrics.
-pub struct Counts {
+pub(crate) struct Counts {
     /// Since the process started.
     pub admitted: u64,
     /// Now.
@@ -127,17 +127,17 @@ impl Admission {
     }
 
     /// A caller's queries, oldest first.
-    pub fn list(&self, caller_id: &str) -> Vec<Arc<Entry>> {
+    pub(crate) fn list(&self, caller_id: &str) -> Vec<Arc<Entry>> {
         self.callers.lock().get(caller_id).map(|it| it.entries.clone()).unwrap_or_default()
     }
 
     /// The queries of all callers.
-    pub fn all(&self) -> Vec<Arc<Entry>> {
+    pub(crate) fn all(&self) -> Vec<Arc<Entry>> {
         self.callers.lock().values().flat_map(|queries| queries.entries.clone()).collect()
     }
 
     /// The totals over all callers.
-    pub fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> Counts {
         let callers = self.callers.lock();
         let entries = || callers.values().flat_map(|queries| &queries.entries);
         let running = entries().filter(|entry| entry.is_running.load(Relaxed)).count();

@@ -14,7 +14,7 @@ tokio::task_local! {
 
 /// Stops the query of one request.
 #[derive(Debug, Default)]
-pub struct Control {
+pub(crate) struct Control {
     /// The ID of the query, once it has begun.
     pub query_id: OnceLock<String>,
     /// The memory that the request has allocated.
@@ -25,7 +25,7 @@ pub struct Control {
 
 impl Control {
     /// Makes this the control of the queries that `request` begins, and charges it for what `request` allocates.
-    pub async fn scope<T>(self: Arc<Self>, request: impl Future<Output = T>) -> T {
+    pub(crate) async fn scope<T>(self: Arc<Self>, request: impl Future<Output = T>) -> T {
         self.account.clone().scope(OF_REQUEST.scope(self, request)).await
     }
 
@@ -35,7 +35,7 @@ impl Control {
     }
 
     /// Stops the query. The first reason stays.
-    pub fn stop(&self, reason: QueryError) {
+    pub(crate) fn stop(&self, reason: QueryError) {
         self.reason.get_or_init(|| reason);
         self.stopped.cancel();
     }
@@ -46,7 +46,7 @@ impl Control {
     }
 
     /// Waits until the query is stopped, and returns why.
-    pub async fn stopped(&self) -> QueryError {
+    pub(crate) async fn stopped(&self) -> QueryError {
         self.stopped.cancelled().await;
         self.reason.get().expect("the reason is set first").clone()
     }

@@ -34,12 +34,12 @@ pub(super) fn guarded(rules: Vec<Rule>) -> Vec<Rule> {
 }
 
 /// The same plan, without any dependencies in the aggregates that may have false ones, or in the nodes above them.
-pub fn without_false_dependencies(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn without_false_dependencies(plan: LogicalPlan) -> Result<LogicalPlan> {
     if has_suspect(&plan) { Ok(remove(plan)?.data) } else { Ok(plan) }
 }
 
 /// The schema that [`without_false_dependencies`] would give the plan.
-pub fn true_schema(plan: &LogicalPlan) -> DFSchemaRef {
+pub(crate) fn true_schema(plan: &LogicalPlan) -> DFSchemaRef {
     if has_suspect(plan) { without_dependencies(plan.schema()) } else { Arc::clone(plan.schema()) }
 }
 
@@ -51,7 +51,7 @@ fn has_suspect(plan: &LogicalPlan) -> bool {
 }
 
 /// The same columns, of which none determines another.
-pub fn without_dependencies(schema: &DFSchema) -> DFSchemaRef {
+pub(crate) fn without_dependencies(schema: &DFSchema) -> DFSchemaRef {
     let schema = schema.clone().with_functional_dependencies(FunctionalDependencies::empty());
     Arc::new(schema.expect("an empty list names no missing column"))
 }

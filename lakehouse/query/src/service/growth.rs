@@ -45,7 +45,7 @@ pub(super) fn bounded(rules: Vec<Rule>) -> Vec<Rule> {
 }
 
 /// Fails if simplifying `expr` would take too much memory.
-pub fn check_growth(expr: &Expr) -> Result<()> {
+pub(crate) fn check_growth(expr: &Expr) -> Result<()> {
     let mut total = Total::default();
     let size = total.measure(expr, &Definitions::default(), Inlining::Constants)?;
     total.add(size);

@@ -25,7 +25,10 @@ pub(super) fn optimizer_rules() -> Vec<Rule> {
 }
 
 /// Gives the joins of an optimised plan that have no keys those of `IS NOT DISTINCT FROM`.
-pub fn add_null_safe_keys(plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<LogicalPlan> {
+pub(crate) fn add_null_safe_keys(
+    plan: LogicalPlan,
+    config: &dyn OptimizerConfig,
+) -> Result<LogicalPlan> {
     let plan = plan.transform_up_with_subqueries(|node| match &node {
         LogicalPlan::Join(join) if join.on.is_empty() => {
             ExtractEquijoinPredicate::new().rewrite(node, config)

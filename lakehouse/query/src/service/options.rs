@@ -11,7 +11,7 @@ const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
 /// The options of one query.
 #[derive(Clone, Default)]
-pub struct QueryOptions {
+pub(crate) struct QueryOptions {
     /// Whether cached tables are revalidated.
     pub freshness: Freshness,
     /// The catalog and schema of names that lack them.
@@ -26,7 +26,7 @@ pub struct QueryOptions {
 
 impl QueryOptions {
     /// Reads `Cache-Control` and `Idempotency-Key`.
-    pub fn from_headers(headers: &HeaderMap) -> Result<Self> {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Self> {
         let values = headers.get_all(CACHE_CONTROL).iter().filter_map(|it| it.to_str().ok());
         let must_revalidate = values.flat_map(|value| value.split(',')).any(|directive| {
             let is = |name: &str| directive.trim().eq_ignore_ascii_case(name);

@@ -25,7 +25,7 @@ const BATCHES_AHEAD_MAX: usize = 1;
 const SPILL_LIMIT_MARK: &str = "datafusion.runtime.max_temp_directory_size";
 
 /// A running query.
-pub struct Query {
+pub(crate) struct Query {
     /// The ID by which its caller can cancel it.
     pub id: String,
     /// Who runs it.
@@ -70,12 +70,12 @@ impl Query {
     }
 
     /// A new session on this query's memory. Execute a plan with the session that planned it.
-    pub fn session(&self) -> SessionState {
+    pub(crate) fn session(&self) -> SessionState {
         self.service.sessions.new_session(&self.pool, &self.ticket.entry.control)
     }
 
     /// Refuses what `query.role` excludes.
-    pub fn permit(&self, access: Access) -> Result<()> {
+    pub(crate) fn permit(&self, access: Access) -> Result<()> {
         let message = match (self.service.config.role, access) {
             (QueryRole::Query, Access::Write | Access::Admin) => {
                 "this process has query.role = \"query\" and refuses writes; send them to one with the role write or all"
@@ -89,7 +89,7 @@ impl Query {
     }
 
     /// Notes whether the statement only reads, and refuses any other in a read-only request.
-    pub fn declare(&self, only_reads: bool) -> Result<()> {
+    pub(crate) fn declare(&self, only_reads: bool) -> Result<()> {
         if self.options.is_read_only && !only_reads {
             return Err(ErrorKind::InvalidInput.error(
                 "this statement changes something, and was not run; with read_only or a result in \
@@ -101,12 +101,12 @@ impl Query {
     }
 
     /// Whether the statement has been declared to change nothing.
-    pub fn only_reads(&self) -> bool {
+    pub(crate) fn only_reads(&self) -> bool {
         self.only_reads.load(Ordering::Relaxed)
     }
 
     /// Loads a table as this query's caller.
-    pub async fn load(&self, name: &TableName, access: Access) -> Result<Arc<Table>> {
+    pub(crate) async fn load(&self, name: &TableName, access: Access) -> Result<Arc<Table>> {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner).push(name.clone());
         let is_write = self.is_write.load(Ordering::Relaxed);
         let freshness = if is_write { Freshness::Revalidate } else { self.options.freshness };
@@ -120,17 +120,17 @@ impl Query {
     }
 
     /// Makes every later load ask the catalog. A write that copied a cached snapshot would miss rows for good.
-    pub fn read_current_snapshots(&self) {
+    pub(crate) fn read_current_snapshots(&self) {
         self.is_write.store(true, Ordering::Relaxed);
     }
 
     /// Fails if the query is cancelled or has timed out. Long computations call it, since they never yield.
-    pub fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         self.ticket.entry.control.check()
     }
 
     /// Runs `work` until it ends, the query is cancelled, or it exceeds `query.timeout` or a memory limit.
-    pub async fn run<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(crate) async fn run<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         let control = &self.ticket.entry.control;
         // After a panic `work` is dropped, and nothing else has seen its state.
         let work = AssertUnwindSafe(control.account.clone().scope(work));
@@ -147,7 +147,7 @@ impl Query {
 
     /// [`Query::run`] for a stream. A task of its own polls `rows`, so that a stopped query frees its
     /// memory and spill files even while the client does not read.
-    pub fn guard(
+    pub(crate) fn guard(
         self: &Arc<Self>,
         mut rows: SendableRecordBatchStream,
     ) -> SendableRecordBatchStream {
@@ -175,12 +175,12 @@ impl Query {
     }
 
     /// The counters that the list of queries and the result's statistics show.
-    pub fn progress(&self) -> &Arc<Progress> {
+    pub(crate) fn progress(&self) -> &Arc<Progress> {
         &self.ticket.entry.progress
     }
 
     /// The time since the request arrived.
-    pub fn elapsed(&self) -> Duration {
+    pub(crate) fn elapsed(&self) -> Duration {
         self.service.clock.now().since(self.ticket.entry.arrival)
     }
 

@@ -14,7 +14,7 @@ use crate::caller::Caller;
 use crate::lakehouse::{Table, TableName};
 
 /// The table property that defines the index of a column is this, followed by the column's field ID.
-pub const INDEX_PROPERTY_PREFIX: &str = "nilas.index.";
+pub(crate) const INDEX_PROPERTY_PREFIX: &str = "nilas.index.";
 /// How long commits can postpone a build, and how long searches request none after one has failed.
 const DELAY_MAX: Duration = Duration::from_secs(300);
 /// Tables that wait. A further one is added by a later commit or search.
@@ -24,7 +24,7 @@ const PERMIT_BYTES: u64 = 1 << 20;
 
 /// The counters behind the metrics `nilas_search_*`.
 #[derive(Default)]
-pub struct SearchCounters {
+pub(crate) struct SearchCounters {
     /// Searches through an index.
     pub indexed: AtomicU64,
     /// Exact searches of cached vectors.
@@ -55,7 +55,7 @@ struct Schedule {
 }
 
 /// The shared state of searches and index builds.
-pub struct Searches {
+pub(crate) struct Searches {
     /// For `/metrics`.
     pub counters: SearchCounters,
     /// Held by the one build that runs.
@@ -91,13 +91,13 @@ impl Searches {
 
     /// Waits until `bytes` may be loaded. An entry that is in use stays in memory after its eviction, so the loads in
     /// progress share another `search.cache_bytes`. A holder must not reserve again.
-    pub async fn reserve(&self, bytes: u64) -> SemaphorePermit<'_> {
+    pub(crate) async fn reserve(&self, bytes: u64) -> SemaphorePermit<'_> {
         let permits = bytes.div_ceil(PERMIT_BYTES).min(self.load_permits_max.into()) as u32;
         self.loads.acquire_many(permits).await.expect("it is never closed")
     }
 
     /// Schedules a build after a commit to a table with an index, or postpones the one that waits.
-    pub fn committed(&self, caller: &Arc<Caller>, table: &Table) {
+    pub(crate) fn committed(&self, caller: &Arc<Caller>, table: &Table) {
         if table.metadata.properties().keys().any(|key| key.starts_with(INDEX_PROPERTY_PREFIX)) {
             let (mut schedule, now) = (self.schedule(), self.clock.now());
             let since = schedule.waiting.remove(&table.name).map_or(now, |it| it.since);
@@ -106,7 +106,7 @@ impl Searches {
     }
 
     /// Schedules a build for a search that found no index, unless one waits or has just failed.
-    pub fn request_build(&self, caller: &Arc<Caller>, name: &TableName) {
+    pub(crate) fn request_build(&self, caller: &Arc<Caller>, name: &TableName) {
         let (mut schedule, now) = (self.schedule(), self.clock.now());
         let has_failed = schedule.failed_at.get(name).is_some_and(|at| now.since(*at) < DELAY_MAX);
         if !has_failed && !schedule.waiting.contains_key(name) {
@@ -115,7 +115,7 @@ impl Searches {
     }
 
     /// Records that a table's background build has failed.
-    pub fn build_failed(&self, name: TableName) {
+    pub(crate) fn build_failed(&self, name: TableName) {
         let (mut schedule, now) = (self.schedule(), self.clock.now());
         schedule.failed_at.retain(|_, at| now.since(*at) < DELAY_MAX);
         schedule.waiting.retain(|other, _| *other != name);
@@ -125,7 +125,7 @@ impl Searches {
     }
 
     /// Waits until a table's build is due, and takes it off the schedule.
-    pub async fn next_build(&self) -> (TableName, Arc<Caller>) {
+    pub(crate) async fn next_build(&self) -> (TableName, Arc<Caller>) {
         loop {
             let mut wait = DELAY_MAX;
             {

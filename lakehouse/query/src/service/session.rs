@@ -32,7 +32,7 @@ use crate::operators::physical_rules;
 const MERGED_FILES_MAX: usize = 16;
 
 /// Makes the sessions of queries.
-pub struct Sessions {
+pub(crate) struct Sessions {
     template: SessionState,
     memory: Arc<Budget>,
     query_bytes_max: usize,
@@ -76,12 +76,12 @@ impl Sessions {
     }
 
     /// The memory that the operators of all queries hold.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.memory.used_bytes()
     }
 
     /// The size of all spill files.
-    pub fn spill_bytes(&self) -> u64 {
+    pub(crate) fn spill_bytes(&self) -> u64 {
         self.template.runtime_env().disk_manager.used_disk_space()
     }
 

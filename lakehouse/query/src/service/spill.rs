@@ -77,7 +77,7 @@ pub(super) fn fit_to_memory(mut config: SessionConfig, query_bytes_max: usize) -
 }
 
 /// Lowers the number of rows in a batch to `rows_max`, which is at least 1.
-pub fn limit_batches(config: &mut SessionConfig, rows_max: usize) {
+pub(crate) fn limit_batches(config: &mut SessionConfig, rows_max: usize) {
     if rows_max < config.batch_size() {
         *config = std::mem::take(config).with_batch_size(rows_max);
         config.options_mut().execution.sort_in_place_threshold_bytes =

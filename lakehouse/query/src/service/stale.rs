@@ -14,7 +14,7 @@ const RETRIES_MAX: usize = 2;
 
 impl Query {
     /// [`Query::run`] for a read, which is repeated on the current tables if one of its files is gone or overwritten.
-    pub async fn read<'a, T>(
+    pub(crate) async fn read<'a, T>(
         &self,
         attempt: &(dyn Fn() -> BoxFuture<'a, Result<T>> + Sync),
     ) -> Result<T> {

@@ -18,13 +18,13 @@ use crate::memory;
 const SHARES: u32 = 128;
 
 /// Creates the files, until one of them fails.
-pub struct VectorFiles {
+pub(crate) struct VectorFiles {
     shares: Arc<Semaphore>,
     has_failed: AtomicBool,
 }
 
 /// Its space is freed when it is dropped.
-pub struct VectorFile {
+pub(crate) struct VectorFile {
     file: File,
     _disk_space: Arc<dyn SpillFile>,
     _shares: OwnedSemaphorePermit,
@@ -36,12 +36,12 @@ impl VectorFiles {
     }
 
     /// False after a failure, and on a tmpfs, where a file would save no memory.
-    pub fn are_usable(&self) -> bool {
+    pub(crate) fn are_usable(&self) -> bool {
         memory::spills_to_disk() && !self.has_failed.load(Relaxed)
     }
 
     /// An empty file and its writer, unless there is no room for `bytes`.
-    pub fn create(
+    pub(crate) fn create(
         &self,
         disk: &Arc<DiskManager>,
         bytes: u64,
@@ -57,7 +57,7 @@ impl VectorFiles {
     }
 
     /// Stops the use of all files, and returns the error for the query that needed one.
-    pub fn fail(&self, error: &io::Error) -> QueryError {
+    pub(crate) fn fail(&self, error: &io::Error) -> QueryError {
         if !self.has_failed.swap(true, Relaxed) {
             tracing::warn!(
                 "a temporary file of vectors failed ({error}), so vectors are cached without \
@@ -83,7 +83,7 @@ impl VectorFile {
     }
 
     /// Fills `buffer` from a byte offset.
-    pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+    pub(crate) fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.file.read_exact_at(buffer, offset)
     }
 }

@@ -1,15 +1,15 @@
 //! Loads the tables and views of a statement, and turns its syntax tree into a logical plan.
 
-pub mod call_clauses;
-pub mod calls;
-pub mod expressions;
-pub mod files;
-pub mod filter;
-pub mod graph;
-pub mod information_schema;
-pub mod names;
-pub mod planner;
-pub mod relations;
+pub(crate) mod call_clauses;
+pub(crate) mod calls;
+pub(crate) mod expressions;
+pub(crate) mod files;
+pub(crate) mod filter;
+pub(crate) mod graph;
+pub(crate) mod information_schema;
+pub(crate) mod names;
+pub(crate) mod planner;
+pub(crate) mod relations;
 
-pub mod vector_search;
-pub mod views;
+pub(crate) mod vector_search;
+pub(crate) mod views;

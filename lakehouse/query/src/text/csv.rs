@@ -14,7 +14,7 @@ use crate::error::Result;
 const FORMULA_STARTS: [char; 6] = ['=', '+', '-', '@', '\t', '\r'];
 
 /// Appends the line of column names.
-pub fn write_header(schema: &Schema, escapes_formulas: bool, out: &mut Vec<u8>) {
+pub(crate) fn write_header(schema: &Schema, escapes_formulas: bool, out: &mut Vec<u8>) {
     for (index, field) in schema.fields().iter().enumerate() {
         write_field(field.name(), escapes_formulas, out);
         out.push(if index + 1 == schema.fields().len() { b'\n' } else { b',' });
@@ -22,7 +22,11 @@ pub fn write_header(schema: &Schema, escapes_formulas: bool, out: &mut Vec<u8>) 
 }
 
 /// Appends a line for each row.
-pub fn write_rows(batch: &RecordBatch, escapes_formulas: bool, out: &mut Vec<u8>) -> Result<()> {
+pub(crate) fn write_rows(
+    batch: &RecordBatch,
+    escapes_formulas: bool,
+    out: &mut Vec<u8>,
+) -> Result<()> {
     let options = json::options();
     let columns = batch.schema_ref().fields().iter().zip(batch.columns());
     let columns = columns.map(|(field, array)| Column::new(field, array, &options));

@@ -17,12 +17,12 @@ use serde_json::Value;
 use crate::error::{ErrorKind, Result};
 
 /// Options under which no value is lost.
-pub fn options() -> EncoderOptions {
+pub(crate) fn options() -> EncoderOptions {
     EncoderOptions::default().with_explicit_nulls(true).with_encoder_factory(Arc::new(Exact))
 }
 
 /// The encoder of one column.
-pub fn encoder<'a>(
+pub(crate) fn encoder<'a>(
     field: &'a FieldRef,
     column: &'a ArrayRef,
     options: &'a EncoderOptions,
@@ -36,7 +36,7 @@ pub fn encoder<'a>(
 }
 
 /// Appends each row as an array, after a comma unless it is the first of the result.
-pub fn write_arrays(batch: &RecordBatch, is_first: bool, out: &mut Vec<u8>) -> Result<()> {
+pub(crate) fn write_arrays(batch: &RecordBatch, is_first: bool, out: &mut Vec<u8>) -> Result<()> {
     let options = options();
     let mut columns = encoders(batch, &options)?;
     for row in 0..batch.num_rows() {
@@ -51,7 +51,7 @@ pub fn write_arrays(batch: &RecordBatch, is_first: bool, out: &mut Vec<u8>) -> R
 }
 
 /// Appends each row as an object on a line of its own.
-pub fn write_lines(batch: &RecordBatch, out: &mut Vec<u8>) -> Result<()> {
+pub(crate) fn write_lines(batch: &RecordBatch, out: &mut Vec<u8>) -> Result<()> {
     let options = options();
     let mut columns = encoders(batch, &options)?;
     let names = distinct_names(batch.schema_ref()).into_iter().map(Value::from);
@@ -69,7 +69,7 @@ pub fn write_lines(batch: &RecordBatch, out: &mut Vec<u8>) -> Result<()> {
 }
 
 /// Parsers keep only one value of a repeated key, so a second `id` becomes `id_2`, or the next such name that is free.
-pub fn distinct_names(schema: &Schema) -> Vec<String> {
+pub(crate) fn distinct_names(schema: &Schema) -> Vec<String> {
     let names = || schema.fields().iter().map(|field| field.name());
     let mut taken: HashSet<String> = names().cloned().collect();
     let mut numbers: HashMap<&String, usize> = HashMap::default();

@@ -17,34 +17,34 @@ use nilas_base::HashMap;
 use uuid::Uuid;
 
 /// The type of a UUID within a plan.
-pub const UUID: DataType = DataType::FixedSizeBinary(16);
+pub(crate) const UUID: DataType = DataType::FixedSizeBinary(16);
 const EXTENSION_KEY: &str = "ARROW:extension:name";
 const EXTENSION: &str = "arrow.uuid";
 
 /// The tables and files that one statement reads.
 #[derive(Default)]
-pub struct Sources {
+pub(crate) struct Sources {
     tables: Mutex<HashMap<Uuid, TableMetadataRef>>,
     files: Mutex<Vec<SchemaRef>>,
     traced: Mutex<Vec<Option<bool>>>,
 }
 
 impl Sources {
-    pub fn add_table(&self, table: TableMetadataRef) {
+    pub(crate) fn add_table(&self, table: TableMetadataRef) {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner).insert(table.uuid(), table);
     }
 
-    pub fn add_file(&self, schema: SchemaRef) {
+    pub(crate) fn add_file(&self, schema: SchemaRef) {
         self.files.lock().unwrap_or_else(PoisonError::into_inner).push(schema);
     }
 
     /// Notes for each column of the result whether its values of 16 bytes are UUIDs, if the plan shows that.
-    pub fn set_traced(&self, columns: Vec<Option<bool>>) {
+    pub(crate) fn set_traced(&self, columns: Vec<Option<bool>>) {
         *self.traced.lock().unwrap_or_else(PoisonError::into_inner) = columns;
     }
 
     /// The columns of a result, with Arrow's mark on each UUID.
-    pub fn mark(&self, schema: &Schema) -> Schema {
+    pub(crate) fn mark(&self, schema: &Schema) -> Schema {
         if schema.flattened_fields().iter().all(|field| *field.data_type() != UUID) {
             return schema.clone();
         }
@@ -64,7 +64,7 @@ impl Sources {
     }
 
     /// For each name of fields of 16 bytes, whether they are all UUIDs.
-    pub fn names(&self) -> HashMap<String, bool> {
+    pub(crate) fn names(&self) -> HashMap<String, bool> {
         let mut names: HashMap<String, bool> = HashMap::default();
         let mut add =
             |name: &str, is_uuid: bool| *names.entry(name.to_owned()).or_insert(true) &= is_uuid;
@@ -86,7 +86,7 @@ impl Sources {
     }
 
     /// The rows with text in place of their UUIDs.
-    pub fn as_text(&self, rows: SendableRecordBatchStream) -> SendableRecordBatchStream {
+    pub(crate) fn as_text(&self, rows: SendableRecordBatchStream) -> SendableRecordBatchStream {
         let marked = self.mark(&rows.schema());
         if !marked.flattened_fields().into_iter().any(is_marked) {
             return rows;
@@ -104,12 +104,12 @@ impl Sources {
 }
 
 /// Whether a field has Arrow's mark for a UUID.
-pub fn is_marked(field: &Field) -> bool {
+pub(crate) fn is_marked(field: &Field) -> bool {
     *field.data_type() == UUID && field.extension_type_name() == Some(EXTENSION)
 }
 
 /// An array of the type [`UUID`] as text with hyphens.
-pub fn texts(uuids: &ArrayRef) -> ArrayRef {
+pub(crate) fn texts(uuids: &ArrayRef) -> ArrayRef {
     let text = |bytes: Option<&[u8]>| Some(Uuid::from_slice(bytes?).ok()?.to_string());
     Arc::new(uuids.as_fixed_size_binary().iter().map(text).collect::<StringArray>())
 }

@@ -23,21 +23,21 @@ const BUFFERED_BYTES_MAX: usize = 128 << 20;
 const EXEMPT_BYTES: usize = 128 << 10;
 
 /// The memory for request bodies.
-pub struct Bodies(Semaphore);
+pub(crate) struct Bodies(Semaphore);
 
 /// A body whose signature is valid.
-pub struct SignedBody<'a> {
+pub(crate) struct SignedBody<'a> {
     pub bytes: Vec<u8>,
     _memory: Vec<SemaphorePermit<'a>>,
 }
 
 impl Bodies {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(Semaphore::new(BUFFERED_BYTES_MAX))
     }
 
     /// The sender of a request, and its body.
-    pub async fn read(
+    pub(crate) async fn read(
         &self,
         service: &Service,
         request: &Parts,

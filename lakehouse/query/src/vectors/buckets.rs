@@ -10,7 +10,7 @@ use crate::lakehouse::{NamespaceChange, unless_hidden};
 use crate::service::Query;
 
 /// The property of a namespace or a table that holds its creation time, in milliseconds since the epoch.
-pub const CREATED_AT: &str = "nilas.vectors.created-at-ms";
+pub(crate) const CREATED_AT: &str = "nilas.vectors.created-at-ms";
 
 pub(crate) async fn create(query: &Query, mut input: Input<'_>) -> Result<Value> {
     let name = Name::new(&input.required::<String>("vectorBucketName")?)?;
@@ -63,7 +63,7 @@ pub(crate) async fn summary(query: &Query, name: &Name) -> Result<Value> {
 }
 
 /// The value of [`CREATED_AT`] as AWS sends times. The field is required, so an unknown time is 0.
-pub fn creation_seconds(property: Option<&str>) -> f64 {
+pub(crate) fn creation_seconds(property: Option<&str>) -> f64 {
     property.and_then(|text| text.parse::<u64>().ok()).unwrap_or(0) as f64 / 1000.0
 }
 

@@ -17,9 +17,9 @@ use crate::service::Query;
 use crate::write::TableDefinition;
 
 /// The positions of the columns.
-pub const KEY: usize = 0;
-pub const VECTOR: usize = 1;
-pub const METADATA: usize = 2;
+pub(crate) const KEY: usize = 0;
+pub(crate) const VECTOR: usize = 1;
+pub(crate) const METADATA: usize = 2;
 const COLUMNS: [&str; 3] = ["key", "vector", "metadata"];
 /// Catalogs number the top-level columns first, from 1.
 const VECTOR_FIELD_ID: i32 = 2;
@@ -41,7 +41,7 @@ const STANDARD_PROPERTIES: [(&str, &str); 7] = [
 ];
 
 /// An index as one caller loaded it.
-pub struct Index {
+pub(crate) struct Index {
     pub table: Arc<Table>,
     pub dimension: usize,
     pub metric: Metric,
@@ -50,7 +50,7 @@ pub struct Index {
 
 impl Index {
     /// The table of a new index.
-    pub fn table_definition(
+    pub(crate) fn table_definition(
         query: &Query,
         dimension: usize,
         metric: Metric,
@@ -73,12 +73,12 @@ impl Index {
     }
 
     /// Loads an index, if the caller has that access to it.
-    pub async fn load(query: &Query, name: &IndexName, access: Access) -> Result<Self> {
+    pub(crate) async fn load(query: &Query, name: &IndexName, access: Access) -> Result<Self> {
         Self::new(query.load(&name.table(query)?, access).await?)
     }
 
     /// Fails unless CreateIndex made the table, and its definition is intact.
-    pub fn new(table: Arc<Table>) -> Result<Self> {
+    pub(crate) fn new(table: Arc<Table>) -> Result<Self> {
         let changed = |problem: &str| {
             ErrorKind::Conflict.error(format!("the table {} cannot be used: {problem}", table.name))
         };
@@ -105,7 +105,7 @@ impl Index {
     }
 
     /// The rows of one snapshot.
-    pub async fn source(&self, query: &Arc<Query>, version: &Version) -> Result<Source> {
+    pub(crate) async fn source(&self, query: &Arc<Query>, version: &Version) -> Result<Source> {
         let schema = self.table.metadata.current_schema().clone();
         let scan = TableScan::new(query, self.table.clone(), version)?.with_schema(schema)?;
         Source::new(query, scan).await
@@ -113,14 +113,14 @@ impl Index {
 }
 
 /// The format version of an index. This API never touches other tables, so to it they do not exist.
-pub fn version(table: &Table) -> Result<&str> {
+pub(crate) fn version(table: &Table) -> Result<&str> {
     table.metadata.properties().get(VERSION_PROPERTY).map(String::as_str).ok_or_else(|| {
         ErrorKind::NotFound.error(format!("the table {} is not a vector index", table.name))
     })
 }
 
 /// The columns of a new index.
-pub fn columns() -> [Field; 3] {
+pub(crate) fn columns() -> [Field; 3] {
     [
         Field::new(COLUMNS[KEY], DataType::Utf8, false),
         Field::new(COLUMNS[VECTOR], DataType::new_list(DataType::Float32, true), false),

@@ -19,35 +19,39 @@ const KEY_CHARACTERS_MAX: usize = 1024;
 const CONTEXT_BYTES: usize = 100;
 
 /// A JSON object whose values are parsed when they are taken.
-pub struct Input<'a>(BTreeMap<String, &'a RawValue>);
+pub(crate) struct Input<'a>(BTreeMap<String, &'a RawValue>);
 
 impl<'a> Input<'a> {
-    pub fn parse(json: &'a [u8]) -> Result<Self> {
+    pub(crate) fn parse(json: &'a [u8]) -> Result<Self> {
         let json = if json.is_empty() { b"{}" } else { json };
         let fields = serde_json::from_slice(json);
         fields.map(Self).map_err(|error| not_json(json, &error))
     }
 
-    pub fn optional<T: Deserialize<'a>>(&mut self, name: &str) -> Result<Option<T>> {
+    pub(crate) fn optional<T: Deserialize<'a>>(&mut self, name: &str) -> Result<Option<T>> {
         let Some(value) = self.0.remove(name) else { return Ok(None) };
         serde_json::from_str(value.get())
             .map_err(|error| invalid(format!("{name} is not valid: {error}")))
     }
 
-    pub fn required<T: Deserialize<'a>>(&mut self, name: &str) -> Result<T> {
+    pub(crate) fn required<T: Deserialize<'a>>(&mut self, name: &str) -> Result<T> {
         self.optional(name)?.ok_or_else(|| invalid(format!("{name} is required")))
     }
 
-    pub fn flag(&mut self, name: &str) -> Result<bool> {
+    pub(crate) fn flag(&mut self, name: &str) -> Result<bool> {
         self.optional(name).map(Option::unwrap_or_default)
     }
 
-    pub fn number(&mut self, name: &str, range: RangeInclusive<usize>) -> Result<Option<usize>> {
+    pub(crate) fn number(
+        &mut self,
+        name: &str,
+        range: RangeInclusive<usize>,
+    ) -> Result<Option<usize>> {
         self.optional(name)?.map(|number| within(name, number, range)).transpose()
     }
 
     /// The field `keys`, without repeats.
-    pub fn keys(&mut self, count_max: usize) -> Result<Vec<String>> {
+    pub(crate) fn keys(&mut self, count_max: usize) -> Result<Vec<String>> {
         let mut keys: Vec<String> = self.required("keys")?;
         within("the number of keys", keys.len(), 1..=count_max)?;
         let mut seen = HashSet::default();
@@ -57,13 +61,13 @@ impl<'a> Input<'a> {
     }
 
     /// The values of a vector, as in `{"float32": [1, 2]}`.
-    pub fn vector(&mut self, name: &str) -> Result<Vec<f32>> {
+    pub(crate) fn vector(&mut self, name: &str) -> Result<Vec<f32>> {
         let Data { float32 } = self.required(name)?;
         Ok(float32.into_iter().map(|Component(value)| value).collect())
     }
 
     /// Fails if a field is left that asks for anything.
-    pub fn finish(self) -> Result<()> {
+    pub(crate) fn finish(self) -> Result<()> {
         let mut left =
             self.0.iter().filter(|(_, value)| !matches!(value.get(), "null" | "{}" | "[]"));
         left.next().map_or(Ok(()), |(name, _)| Err(unsupported(name)))
@@ -84,7 +88,7 @@ fn not_json(json: &[u8], error: &serde_json::Error) -> QueryError {
     ))
 }
 
-pub fn within(name: &str, number: usize, range: RangeInclusive<usize>) -> Result<usize> {
+pub(crate) fn within(name: &str, number: usize, range: RangeInclusive<usize>) -> Result<usize> {
     if range.contains(&number) {
         return Ok(number);
     }
@@ -93,7 +97,7 @@ pub fn within(name: &str, number: usize, range: RangeInclusive<usize>) -> Result
 }
 
 /// Checks the number and the lengths of a request's keys, and that they differ.
-pub fn check_keys<'a>(
+pub(crate) fn check_keys<'a>(
     keys: impl ExactSizeIterator<Item = &'a str>,
     count_max: usize,
 ) -> Result<()> {

@@ -13,13 +13,13 @@ use crate::write::reservation;
 const STEP_ROWS: usize = 16 << 10;
 
 /// An index into the files of a [`Source`], and a position in that file.
-pub type Row = (usize, u32);
+pub(crate) type Row = (usize, u32);
 
 /// Each key's digest with its position, sorted. Deleted rows are included, so deletes invalidate nothing.
 struct FileKeys(Vec<([u8; 16], u32)>);
 
 /// Half of the SHA-256, which is long enough to stand for the key.
-pub fn digest(key: &str) -> [u8; 16] {
+pub(crate) fn digest(key: &str) -> [u8; 16] {
     *Sha256::digest(key).first_chunk().expect("SHA-256 has 32 bytes")
 }
 

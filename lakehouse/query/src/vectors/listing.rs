@@ -22,13 +22,13 @@ const STEP_ROWS: usize = 2048;
 
 /// One of the parts of a parallel listing. Keys are divided by digest, because the parts may read different snapshots.
 #[derive(Clone, Copy)]
-pub struct Segment {
+pub(crate) struct Segment {
     index: usize,
     count: usize,
 }
 
 impl Segment {
-    pub fn of(input: &mut Input<'_>) -> Result<Self> {
+    pub(crate) fn of(input: &mut Input<'_>) -> Result<Self> {
         match (input.optional("segmentIndex")?, input.number("segmentCount", 1..=SEGMENTS_MAX)?) {
             (None, None) => Ok(Self { index: 0, count: 1 }),
             (Some(index), Some(count)) => {
@@ -55,13 +55,17 @@ impl Segment {
 }
 
 /// Where a page begins.
-pub struct Cursor {
+pub(crate) struct Cursor {
     pub source: Source,
     start: Row,
 }
 
 impl Cursor {
-    pub async fn open(query: &Arc<Query>, name: &IndexName, token: Option<&str>) -> Result<Self> {
+    pub(crate) async fn open(
+        query: &Arc<Query>,
+        name: &IndexName,
+        token: Option<&str>,
+    ) -> Result<Self> {
         let mut index = Index::load(query, name, Access::Read).await?;
         let Some(token) = token else {
             return Ok(Self {
@@ -87,7 +91,11 @@ impl Cursor {
     }
 
     /// Up to `size` rows, and the token of the next page if a row is left.
-    pub async fn page(&self, segment: Segment, size: usize) -> Result<(Vec<Row>, Option<String>)> {
+    pub(crate) async fn page(
+        &self,
+        segment: Segment,
+        size: usize,
+    ) -> Result<(Vec<Row>, Option<String>)> {
         let (source, mut rows) = (&self.source, Vec::new());
         for (file, task) in source.files().iter().enumerate().skip(self.start.0) {
             let live = source.selection(file, None).await?;

@@ -33,7 +33,7 @@ const EXPIRY_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const FAILURE_PAUSE: Duration = Duration::from_secs(60);
 
 /// The maintenance of one table.
-pub struct Maintenance {
+pub(crate) struct Maintenance {
     service: Arc<Service>,
     name: TableName,
     writer: Option<Caller>,
@@ -45,18 +45,18 @@ pub struct Maintenance {
 }
 
 impl Maintenance {
-    pub fn new(service: Arc<Service>, name: TableName) -> Self {
+    pub(crate) fn new(service: Arc<Service>, name: TableName) -> Self {
         let (next_compaction, cleanup) = (service.clock.now(), JoinSet::new());
         Self { service, name, writer: None, next_compaction, next_expiry: None, cleanup }
     }
 
     /// How long until [`Self::expire_if_due`] has work, if it will.
-    pub fn pause(&self) -> Option<Duration> {
+    pub(crate) fn pause(&self) -> Option<Duration> {
         self.next_expiry.map(|due| due.since(self.service.clock.now()))
     }
 
     /// Compacts the table if it has too many files.
-    pub async fn after_commit(&mut self, caller: &Caller) {
+    pub(crate) async fn after_commit(&mut self, caller: &Caller) {
         let now = self.service.clock.now();
         self.writer = Some(caller.clone());
         self.next_expiry.get_or_insert(now);
@@ -68,7 +68,7 @@ impl Maintenance {
         }
     }
 
-    pub async fn expire_if_due(&mut self) {
+    pub(crate) async fn expire_if_due(&mut self) {
         if self.pause() != Some(Duration::ZERO) {
             return;
         }

@@ -13,10 +13,10 @@ const PAGE_NAMES_MAX: usize = 500;
 
 /// A valid name of a vector bucket or an index.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
-pub struct Name(String);
+pub(crate) struct Name(String);
 
 impl Name {
-    pub fn new(text: &str) -> Result<Self> {
+    pub(crate) fn new(text: &str) -> Result<Self> {
         let is_plain = |it: char| it.is_ascii_lowercase() || it.is_ascii_digit();
         let has_plain_ends = text.starts_with(is_plain) && text.ends_with(is_plain);
         let is_allowed = text.chars().all(|it| is_plain(it) || it == '-' || it == '.');
@@ -31,12 +31,12 @@ impl Name {
     }
 
     /// The name in the catalog.
-    pub fn escaped(&self) -> String {
+    pub(crate) fn escaped(&self) -> String {
         self.0.replace('-', "__").replace('.', "_d_")
     }
 
     /// The name that [`Self::escaped`] turns into `escaped`, if there is one.
-    pub fn unescape(escaped: &str) -> Option<Self> {
+    pub(crate) fn unescape(escaped: &str) -> Option<Self> {
         let (mut text, mut rest) = (String::new(), escaped);
         while let Some((plain, code)) = rest.split_once('_') {
             let (character, after) = match code.strip_prefix('_') {
@@ -50,7 +50,7 @@ impl Name {
     }
 
     /// The bucket that a request names.
-    pub fn of_bucket(input: &mut Input<'_>) -> Result<Self> {
+    pub(crate) fn of_bucket(input: &mut Input<'_>) -> Result<Self> {
         let name = input.optional::<String>("vectorBucketName")?;
         match (name, input.optional::<String>("vectorBucketArn")?) {
             (Some(name), None) => Self::new(&name),
@@ -59,20 +59,20 @@ impl Name {
         }
     }
 
-    pub fn bucket_arn(&self) -> String {
+    pub(crate) fn bucket_arn(&self) -> String {
         format!("{ARN_PREFIX}{}", self.0)
     }
 }
 
 /// An index within its bucket.
-pub struct IndexName {
+pub(crate) struct IndexName {
     pub bucket: Name,
     pub index: Name,
 }
 
 impl IndexName {
     /// The index that a request names.
-    pub fn of(input: &mut Input<'_>) -> Result<Self> {
+    pub(crate) fn of(input: &mut Input<'_>) -> Result<Self> {
         let arn = input.optional::<String>("indexArn")?;
         let bucket = input.optional::<String>("vectorBucketName")?;
         let index = input.optional::<String>("indexName")?;
@@ -97,18 +97,18 @@ impl IndexName {
         Ok(Self { bucket: Name::new(names.0)?, index: Name::new(names.1)? })
     }
 
-    pub fn arn(&self) -> String {
+    pub(crate) fn arn(&self) -> String {
         format!("{}/index/{}", self.bucket.bucket_arn(), self.index.0)
     }
 
-    pub fn table(&self, query: &Query) -> Result<TableName> {
+    pub(crate) fn table(&self, query: &Query) -> Result<TableName> {
         let namespace = vec![self.bucket.escaped()];
         Ok(TableName { catalog: catalog(query)?, namespace, table: self.index.escaped() })
     }
 }
 
 /// The catalog that holds the vector buckets.
-pub fn catalog(query: &Query) -> Result<String> {
+pub(crate) fn catalog(query: &Query) -> Result<String> {
     match (&query.service.search.catalog, &query.service.lakehouse.catalogs()[..]) {
         (Some(catalog), _) | (None, [catalog]) => Ok(catalog.clone()),
         _ => Err(ErrorKind::Unsupported
@@ -126,14 +126,14 @@ fn resource(arn: &str) -> Result<&str> {
 }
 
 /// The part of a listing that a request asks for. Its token is the first name of the page.
-pub struct Page {
+pub(crate) struct Page {
     pub size: usize,
     prefix: String,
     first: Option<Name>,
 }
 
 impl Page {
-    pub fn of(input: &mut Input<'_>) -> Result<Self> {
+    pub(crate) fn of(input: &mut Input<'_>) -> Result<Self> {
         let token = input.optional::<String>("nextToken")?.map(|token| Name::new(&token));
         Ok(Self {
             size: input.number("maxResults", 1..=PAGE_NAMES_MAX)?.unwrap_or(PAGE_NAMES_MAX),
@@ -143,7 +143,7 @@ impl Page {
     }
 
     /// Of some names in the catalog, those on this page or a later one, in order.
-    pub fn select<'a>(&self, escaped: impl Iterator<Item = &'a str>) -> Vec<Name> {
+    pub(crate) fn select<'a>(&self, escaped: impl Iterator<Item = &'a str>) -> Vec<Name> {
         let is_wanted =
             |name: &Name| name.0.starts_with(&self.prefix) && Some(name) >= self.first.as_ref();
         let mut names: Vec<Name> = escaped.filter_map(Name::unescape).filter(is_wanted).collect();

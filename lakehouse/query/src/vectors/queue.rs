@@ -28,11 +28,11 @@ type Waiting = (Write, oneshot::Sender<Result<()>>);
 
 /// The queues of the indexes that have a task.
 #[derive(Clone, Default)]
-pub struct Queues(Arc<Mutex<HashMap<TableId, mpsc::Sender<Waiting>>>>);
+pub(crate) struct Queues(Arc<Mutex<HashMap<TableId, mpsc::Sender<Waiting>>>>);
 
 impl Queues {
     /// Queues a write. Its outcome arrives after its commit.
-    pub fn submit(
+    pub(crate) fn submit(
         &self,
         service: &Arc<Service>,
         write: Write,

@@ -38,7 +38,7 @@ const METADATA_BYTES_MAX: usize = 40 << 10;
 const METADATA_TEXT_BYTES_MAX: usize = 6 * METADATA_BYTES_MAX;
 
 /// A request that has been checked and authorised.
-pub struct Write {
+pub(crate) struct Write {
     pub caller: Arc<Caller>,
     /// The table that it was checked against.
     pub table: Arc<Table>,

@@ -18,10 +18,10 @@ use futures::FutureExt;
 use iceberg::TableUpdate;
 use iceberg::spec::{Operation, SnapshotRetention};
 
-pub use self::columns::{ColumnChange, Position};
+pub(crate) use self::columns::{ColumnChange, Position};
 use self::commit::{Commit, Sent};
-pub use self::partitioning::PartitionChange;
-pub use self::references::{Existing, Reference, ReferenceKind};
+pub(crate) use self::partitioning::PartitionChange;
+pub(crate) use self::references::{Existing, Reference, ReferenceKind};
 use super::delivery::{Delivery, Request};
 use super::removal::{Extent, Removal};
 use super::retries::Retries;
@@ -34,7 +34,7 @@ use crate::scan::Version;
 use crate::service::Query;
 
 /// What `ALTER TABLE` does.
-pub enum Alteration {
+pub(crate) enum Alteration {
     /// Changes the schema, in this order.
     Columns(Vec<ColumnChange>),
     /// Sets properties, and removes those without a value.

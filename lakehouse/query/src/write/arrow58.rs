@@ -11,7 +11,7 @@ use datafusion::arrow::record_batch::RecordBatch;
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// The Arrow schema of data files, with field IDs.
-pub fn file_schema(schema: &iceberg::spec::Schema) -> Result<SchemaRef> {
+pub(crate) fn file_schema(schema: &iceberg::spec::Schema) -> Result<SchemaRef> {
     let schema = iceberg::arrow::schema_to_arrow_schema(schema)?;
     let writer = arrow_ipc_58::writer::StreamWriter::try_new(Vec::new(), &schema);
     let bytes = writer.and_then(|writer| writer.into_inner()).map_err(failed)?;
@@ -19,7 +19,7 @@ pub fn file_schema(schema: &iceberg::spec::Schema) -> Result<SchemaRef> {
 }
 
 /// The same rows in Arrow 58.
-pub fn convert(batch: &RecordBatch) -> Result<arrow_array_58::RecordBatch> {
+pub(crate) fn convert(batch: &RecordBatch) -> Result<arrow_array_58::RecordBatch> {
     let mut writer = StreamWriter::try_new(Vec::new(), batch.schema_ref())?;
     writer.write(batch)?;
     let bytes = writer.into_inner()?;

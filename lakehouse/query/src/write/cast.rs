@@ -13,7 +13,7 @@ use datafusion::arrow::error::ArrowError;
 
 /// Why an array cannot be cast.
 #[derive(Debug)]
-pub enum Misfit {
+pub(crate) enum Misfit {
     /// No value of this type converts.
     Type,
     /// The value at this index would change.
@@ -52,7 +52,7 @@ fn family(data_type: &DataType) -> Result<Family, Misfit> {
 
 /// Casts `source` to a primitive column's type. Text is parsed.
 /// The only rounding is that of decimals and text to the nearest floating-point number.
-pub fn cast_exactly(source: &ArrayRef, to: &DataType) -> Result<ArrayRef, Misfit> {
+pub(crate) fn cast_exactly(source: &ArrayRef, to: &DataType) -> Result<ArrayRef, Misfit> {
     let result = match source.data_type() {
         from if from == to => source.clone(),
         _ if source.logical_null_count() == source.len() => new_null_array(to, source.len()),
@@ -130,7 +130,7 @@ fn check_overflow(text: &ArrayRef, parsed: &ArrayRef) -> Result<(), Misfit> {
 }
 
 /// A text that is no UUID becomes null.
-pub fn parse_uuids(text: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+pub(crate) fn parse_uuids(text: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     let text = cast(text, &DataType::Utf8View)?;
     let uuids = text.as_string_view().iter().map(|text| uuid::Uuid::try_parse(text?).ok());
     Ok(Arc::new(FixedSizeBinaryArray::try_from_sparse_iter_with_size(uuids, 16)?))

@@ -25,17 +25,17 @@ use crate::scan::{arrow_type, literal_value};
 const QUOTED_CHARACTERS_MAX: usize = 100;
 
 /// Casts values for the column named `column` without loss, as a write does.
-pub fn cast(array: &ArrayRef, to: &DataType, column: &str) -> Result<ArrayRef> {
+pub(crate) fn cast(array: &ArrayRef, to: &DataType, column: &str) -> Result<ArrayRef> {
     convert(array, to, column, cast_exactly)
 }
 
 /// The same for values that SQL assigns, whose numbers are rounded.
-pub fn assign(array: &ArrayRef, to: &DataType, column: &str) -> Result<ArrayRef> {
+pub(crate) fn assign(array: &ArrayRef, to: &DataType, column: &str) -> Result<ArrayRef> {
     convert(array, to, column, cast_rounding)
 }
 
 /// [`assign`] for a table's column. The members that its structs lack get their defaults.
-pub fn assign_to(array: &ArrayRef, column: &NestedFieldRef) -> Result<ArrayRef> {
+pub(crate) fn assign_to(array: &ArrayRef, column: &NestedFieldRef) -> Result<ArrayRef> {
     let to = arrow_type(&column.field_type)?;
     if *array.data_type() == to {
         return Ok(array.clone());
@@ -46,7 +46,7 @@ pub fn assign_to(array: &ArrayRef, column: &NestedFieldRef) -> Result<ArrayRef> 
 }
 
 /// The one value that a column gets if a write leaves it out.
-pub fn default_value(column: &NestedFieldRef) -> Result<ArrayRef> {
+pub(crate) fn default_value(column: &NestedFieldRef) -> Result<ArrayRef> {
     assign_to(&default(column, 1)?, column)
 }
 
@@ -63,7 +63,7 @@ fn convert(array: &ArrayRef, to: &DataType, column: &str, cast: Cast) -> Result<
 }
 
 /// Fits the consecutive batches of one statement.
-pub struct Columns {
+pub(crate) struct Columns {
     table: iceberg::spec::SchemaRef,
     /// The rows of earlier batches, unless rows have no order that the caller knows.
     rows_before: Option<usize>,
@@ -73,18 +73,18 @@ pub struct Columns {
 }
 
 /// Whether these are the members of `ROW(...)`, which DataFusion names `c0`, `c1`...
-pub fn is_row(members: &Fields) -> bool {
+pub(crate) fn is_row(members: &Fields) -> bool {
     members.iter().enumerate().all(|(at, member)| *member.name() == format!("c{at}"))
 }
 
 impl Columns {
     /// Fits batches to `table`.
-    pub fn new(table: iceberg::spec::SchemaRef) -> Self {
+    pub(crate) fn new(table: iceberg::spec::SchemaRef) -> Self {
         Self { table, rows_before: Some(0), cast: cast_exactly, takes_rows: false }
     }
 
     /// The schema of the table's data files.
-    pub fn file_schema(&self) -> Result<SchemaRef> {
+    pub(crate) fn file_schema(&self) -> Result<SchemaRef> {
         if self.table.field_id_to_fields().values().any(|field| field.field_type.is_variant()) {
             let message = "writing to a table with a column of type variant is not supported";
             return Err(ErrorKind::Unsupported.error(message));
@@ -93,7 +93,7 @@ impl Columns {
     }
 
     /// The batch in `schema`, which is [`Self::file_schema`].
-    pub fn fit(&mut self, batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
+    pub(crate) fn fit(&mut self, batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
         let source = StructArray::from(batch);
         let columns = self.fields(&source, self.table.as_struct().fields(), schema.fields())?;
         self.rows_before = self.rows_before.map(|rows| rows + source.len());

@@ -25,7 +25,7 @@ use crate::scan::Reads;
 
 /// What a statement does again after a conflict.
 #[derive(Clone, Copy)]
-pub enum Work<'a> {
+pub(crate) enum Work<'a> {
     /// A row-level change.
     Change(Plan<'a>),
     /// New rows in place of the table's, or of some partitions'.
@@ -39,7 +39,7 @@ pub enum Work<'a> {
 }
 
 /// A statement that commits at most one snapshot.
-pub struct Statement<'a> {
+pub(crate) struct Statement<'a> {
     /// The table and the request.
     pub target: &'a Target<'a>,
     /// What is removed unless the statement commits.
@@ -48,18 +48,18 @@ pub struct Statement<'a> {
 
 impl<'a> Statement<'a> {
     /// A statement that has written nothing.
-    pub fn new(target: &'a Target<'a>) -> Self {
+    pub(crate) fn new(target: &'a Target<'a>) -> Self {
         Self { target, uncommitted: Uncommitted::default() }
     }
 
     /// Removes whatever was not committed, and passes `result` on.
-    pub async fn finish(self, result: Result<WriteResult>) -> Result<WriteResult> {
+    pub(crate) async fn finish(self, result: Result<WriteResult>) -> Result<WriteResult> {
         self.uncommitted.discard().await;
         result
     }
 
     /// Writes the rows once, and commits them on top of whichever snapshot is current.
-    pub async fn append(&mut self, rows: Plan<'_>) -> Result<WriteResult> {
+    pub(crate) async fn append(&mut self, rows: Plan<'_>) -> Result<WriteResult> {
         let table = self.target.load().await?;
         if let Some(result) = self.target.replay(&table).await? {
             return Ok(result);
@@ -69,7 +69,7 @@ impl<'a> Statement<'a> {
     }
 
     /// Writes the files of an append.
-    pub async fn write(&mut self, table: &Arc<Table>, rows: Plan<'_>) -> Result<Changes> {
+    pub(crate) async fn write(&mut self, table: &Arc<Table>, rows: Plan<'_>) -> Result<Changes> {
         let rows = rows(table.clone()).await?.map_err(QueryError::from);
         let query = self.target.query;
         let files = write_rows(query, table, rows, Order::Arbitrary, &mut self.uncommitted).await?;
@@ -78,13 +78,13 @@ impl<'a> Statement<'a> {
     }
 
     /// Commits an append that was written for `base`.
-    pub async fn commit(&mut self, base: &Table, changes: &Changes) -> Result<WriteResult> {
+    pub(crate) async fn commit(&mut self, base: &Table, changes: &Changes) -> Result<WriteResult> {
         let result = self.rebase(base, changes, None, &mut Retries::new(base)?).await?;
         Ok(result.expect("no commit invalidates an append"))
     }
 
     /// Runs `work` until its result is still valid at its commit. `reads` are those of its last run.
-    pub async fn rerun(&mut self, work: Work<'_>, reads: &Reads) -> Result<WriteResult> {
+    pub(crate) async fn rerun(&mut self, work: Work<'_>, reads: &Reads) -> Result<WriteResult> {
         let query = self.target.query;
         let mut table = self.target.load().await?;
         let mut retries = Retries::new(&table)?;

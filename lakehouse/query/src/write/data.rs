@@ -36,7 +36,7 @@ const KEY_COLUMN: &str = "partition and row";
 
 /// Whether the rows of each partition are adjacent. This affects only the number of files.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub(crate) enum Order {
     /// They are adjacent.
     Clustered,
     /// They may not be.
@@ -184,6 +184,6 @@ impl PartitionStream for Once {
 }
 
 /// Locks state that is shared with a stream. A panic in that stream fails the whole statement.
-pub fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }

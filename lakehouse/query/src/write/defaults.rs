@@ -15,7 +15,7 @@ use crate::scan::arrow_type;
 const INTEGER_MAX: u64 = 1 << 53;
 
 /// `value` as a default of `field`, converted as if it were inserted. Null is the absence of a default.
-pub fn default_literal(value: &ScalarValue, field: &NestedField) -> Result<Option<Literal>> {
+pub(crate) fn default_literal(value: &ScalarValue, field: &NestedField) -> Result<Option<Literal>> {
     if value.is_null() {
         return Ok(None);
     }

@@ -13,7 +13,7 @@ use crate::service::Query;
 
 /// A table in Iceberg's own types, which can say more than Arrow's.
 #[derive(Clone)]
-pub struct Layout {
+pub(crate) struct Layout {
     /// The columns. Their IDs have no meaning yet.
     pub columns: Vec<NestedFieldRef>,
     /// The partition fields.
@@ -24,7 +24,7 @@ pub struct Layout {
 
 impl Layout {
     /// The schema of a new table.
-    pub fn schema(&self) -> Result<Schema> {
+    pub(crate) fn schema(&self) -> Result<Schema> {
         fields::check(&self.columns, 0)?;
         let columns = fields::number_anew(&self.columns, &mut 0);
         Schema::builder().with_fields(columns).build().map_err(invalid)
@@ -45,7 +45,7 @@ impl TryFrom<TableDefinition> for Layout {
 }
 
 /// What to send to the catalog for a new table.
-pub fn creation(query: &Query, name: &TableName, layout: Layout) -> Result<TableCreation> {
+pub(crate) fn creation(query: &Query, name: &TableName, layout: Layout) -> Result<TableCreation> {
     let schema = layout.schema()?;
     let mut properties = layout.properties;
     let version = properties.entry(TableProperties::PROPERTY_FORMAT_VERSION.into());
@@ -68,7 +68,7 @@ fn has_defaults(schema: &Schema) -> bool {
 }
 
 /// Fails if a column has a type or a default that the format version lacks.
-pub fn check_types(schema: &Schema, version: FormatVersion) -> Result<()> {
+pub(crate) fn check_types(schema: &Schema, version: FormatVersion) -> Result<()> {
     if version < FormatVersion::V3 && has_defaults(schema) {
         let message =
             "a DEFAULT needs format version 3; set the table property 'format-version' = 3";
@@ -81,6 +81,6 @@ pub fn check_types(schema: &Schema, version: FormatVersion) -> Result<()> {
 }
 
 /// The error for a definition that `iceberg` refuses.
-pub fn invalid(error: iceberg::Error) -> QueryError {
+pub(crate) fn invalid(error: iceberg::Error) -> QueryError {
     ErrorKind::InvalidInput.error(format!("the table definition is not valid: {}", error.message()))
 }

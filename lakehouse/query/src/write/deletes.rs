@@ -70,7 +70,7 @@ pub(crate) async fn write_changes(
 }
 
 /// Finds the file of each set of positions among `tasks`.
-pub fn pair_with_files(
+pub(crate) fn pair_with_files(
     table: &Table,
     mut positions: BTreeMap<String, RoaringTreemap>,
     tasks: &[FileTask],

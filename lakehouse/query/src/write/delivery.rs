@@ -14,7 +14,7 @@ use crate::lakehouse::{CommitOutcome, Table, TableChange};
 use crate::service::Query;
 
 /// The commit of one snapshot.
-pub struct Request<'a> {
+pub(crate) struct Request<'a> {
     /// The table that the snapshot is based on.
     pub table: &'a Table,
     /// The new head of the table's branch.
@@ -27,7 +27,7 @@ pub struct Request<'a> {
 
 /// What became of a commit. Unless it was committed, the statement may make another.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Delivery {
+pub(crate) enum Delivery {
     /// The table has the snapshot.
     Committed,
     /// Another commit came first.
@@ -49,7 +49,7 @@ enum Fate {
 
 impl<'a> Request<'a> {
     /// Adds `snapshot` to the table's branch, provided that the branch is still as in `table`.
-    pub fn new(table: &'a Table, snapshot: &'a Snapshot) -> Self {
+    pub(crate) fn new(table: &'a Table, snapshot: &'a Snapshot) -> Self {
         let updates = vec![TableUpdate::AddSnapshot { snapshot: snapshot.clone() }];
         let mut request = Self { table, snapshot, requirements: Vec::new(), updates };
         request.advance(table.branch());
@@ -57,7 +57,7 @@ impl<'a> Request<'a> {
     }
 
     /// Moves a branch from the snapshot's base to the snapshot.
-    pub fn advance(&mut self, branch: &str) {
+    pub(crate) fn advance(&mut self, branch: &str) {
         let snapshot_id = self.table.head_id();
         self.requirements
             .push(TableRequirement::RefSnapshotIdMatch { r#ref: branch.into(), snapshot_id });
@@ -66,7 +66,7 @@ impl<'a> Request<'a> {
     }
 
     /// Empties `uncommitted`, and lists its files again only if the commit has certainly not happened.
-    pub async fn send(
+    pub(crate) async fn send(
         &self,
         query: &Query,
         uncommitted: &mut Uncommitted,

@@ -24,7 +24,7 @@ const PARALLEL_ROWS_MIN: usize = 2048;
 type Column = Vec<ArrowColumnWriter>;
 
 /// A file that is being encoded.
-pub struct Encoder {
+pub(crate) struct Encoder {
     file: SerializedFileWriter<Vec<u8>>,
     factory: ArrowRowGroupWriterFactory,
     schema: SchemaRef,
@@ -37,14 +37,14 @@ pub struct Encoder {
 
 impl Encoder {
     /// Encodes batches of `schema` into `file`.
-    pub fn new(file: SerializedFileWriter<Vec<u8>>, schema: SchemaRef) -> Self {
+    pub(crate) fn new(file: SerializedFileWriter<Vec<u8>>, schema: SchemaRef) -> Self {
         let factory = ArrowRowGroupWriterFactory::new(&file, schema.clone());
         let held = (file.schema_descr().num_columns() > OPEN_COLUMNS_MAX).then(HeldRows::default);
         Self { file, factory, schema, columns: Vec::new(), held, rows: 0 }
     }
 
     /// Adds rows, and ends the row group if that fills it. After an error the file cannot be used.
-    pub async fn write(&mut self, batch: &RecordBatch) -> Result<()> {
+    pub(crate) async fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         match &mut self.held {
             Some(held) => held.push(batch, self.file.schema_descr().num_columns())?,
             None => self.write_columns(batch).await?,
@@ -60,7 +60,7 @@ impl Encoder {
     }
 
     /// Moves the open row group to the output.
-    pub fn end_row_group(&mut self) -> Result<()> {
+    pub(crate) fn end_row_group(&mut self) -> Result<()> {
         if mem::take(&mut self.rows) == 0 {
             return Ok(());
         }
@@ -75,30 +75,30 @@ impl Encoder {
     }
 
     /// Ends the file, and returns its footer.
-    pub fn finish(&mut self) -> Result<ParquetMetaData> {
+    pub(crate) fn finish(&mut self) -> Result<ParquetMetaData> {
         self.end_row_group()?;
         self.file.finish()
     }
 
     /// The encoded bytes that have not been taken from here yet.
-    pub fn output(&mut self) -> &mut Vec<u8> {
+    pub(crate) fn output(&mut self) -> &mut Vec<u8> {
         self.file.inner_mut()
     }
 
     /// The size of the file without the open row group.
-    pub fn written_bytes(&self) -> usize {
+    pub(crate) fn written_bytes(&self) -> usize {
         self.file.bytes_written()
     }
 
     /// An estimate of the open row group's size, which is too high for rows that are not yet compressed.
-    pub fn pending_bytes(&self) -> usize {
+    pub(crate) fn pending_bytes(&self) -> usize {
         let columns =
             self.columns.iter().flatten().map(ArrowColumnWriter::get_estimated_total_bytes);
         columns.sum::<usize>() + self.held.as_ref().map_or(0, |held| held.bytes)
     }
 
     /// The memory of the open row group and the output.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let columns = self.columns.iter().flatten().map(ArrowColumnWriter::memory_size);
         let chunks = self.file.flushed_row_groups().len() * self.file.schema_descr().num_columns();
         let wide = self.held.as_ref().map_or(0, |held| held.bytes + chunks * FOOTER_COLUMN_BYTES);

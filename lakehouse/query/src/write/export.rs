@@ -23,14 +23,14 @@ const MEMORY_PURPOSE: &str = "the file of COPY";
 
 /// The format of the file.
 #[derive(Clone, Copy)]
-pub enum Format {
+pub(crate) enum Format {
     Parquet,
     Csv { has_header: bool },
     JsonLines,
 }
 
 /// The size of a finished file.
-pub struct Exported {
+pub(crate) struct Exported {
     pub rows: u64,
     pub bytes: u64,
 }

@@ -11,24 +11,24 @@ use crate::error::{ErrorKind, QueryError, Result};
 use crate::scan::{FILE_COLUMN, POSITION_COLUMN, children};
 
 /// Levels of a column. A struct takes three levels of JSON, and parsers of table metadata stop at about 128.
-pub const DEPTH_MAX: usize = 32;
+pub(crate) const DEPTH_MAX: usize = 32;
 
 /// A field, and the fields that contain it, outermost first.
-pub struct Found {
+pub(crate) struct Found {
     pub field: NestedFieldRef,
     pub parents: Vec<NestedFieldRef>,
 }
 
 impl Found {
     /// The names from the column down, with dots between them.
-    pub fn full_name(&self) -> String {
+    pub(crate) fn full_name(&self) -> String {
         let names = self.parents.iter().chain([&self.field]).map(|field| field.name.as_str());
         names.collect::<Vec<_>>().join(".")
     }
 }
 
 /// A type of the same kind with other [`children`].
-pub fn with_children(field_type: &Type, children: Vec<NestedFieldRef>) -> Type {
+pub(crate) fn with_children(field_type: &Type, children: Vec<NestedFieldRef>) -> Type {
     match (field_type, children.as_slice()) {
         (Type::Struct(_), _) => Type::Struct(StructType::new(children)),
         (Type::List(_), [element]) => Type::List(ListType::new(element.clone())),
@@ -38,7 +38,7 @@ pub fn with_children(field_type: &Type, children: Vec<NestedFieldRef>) -> Type {
 }
 
 /// The field that a name refers to. Letter case only decides between fields that differ in nothing else.
-pub fn named<'a>(fields: &'a [NestedFieldRef], name: &Ident) -> Option<&'a NestedFieldRef> {
+pub(crate) fn named<'a>(fields: &'a [NestedFieldRef], name: &Ident) -> Option<&'a NestedFieldRef> {
     let lower = name.value.to_lowercase();
     let alike: Vec<_> = fields.iter().filter(|field| field.name.to_lowercase() == lower).collect();
     let exact = if name.quote_style.is_some() { &name.value } else { &lower };
@@ -46,7 +46,7 @@ pub fn named<'a>(fields: &'a [NestedFieldRef], name: &Ident) -> Option<&'a Neste
 }
 
 /// The field at the end of a path, which is not empty.
-pub fn find(columns: &[NestedFieldRef], path: &[Ident]) -> Result<Found> {
+pub(crate) fn find(columns: &[NestedFieldRef], path: &[Ident]) -> Result<Found> {
     let (mut level, mut chain) = (columns.to_vec(), Vec::new());
     for name in path {
         let field = named(&level, name).ok_or_else(|| missing(&level, chain.last(), name))?.clone();
@@ -72,7 +72,7 @@ fn missing(level: &[NestedFieldRef], parent: Option<&NestedFieldRef>, name: &Ide
 
 /// Gives each field the ID of the earlier field that it continues, or else one after `last_id`.
 /// Fields are numbered before their children, as catalogs do when they assign IDs themselves.
-pub fn number(
+pub(crate) fn number(
     fields: &[NestedFieldRef],
     earlier: &[NestedFieldRef],
     continues: &dyn Fn(&NestedField, &NestedField) -> bool,
@@ -95,12 +95,12 @@ pub fn number(
 }
 
 /// Gives each field an ID after `last_id`.
-pub fn number_anew(fields: &[NestedFieldRef], last_id: &mut i32) -> Vec<NestedFieldRef> {
+pub(crate) fn number_anew(fields: &[NestedFieldRef], last_id: &mut i32) -> Vec<NestedFieldRef> {
     number(fields, &[], &|_, _| false, last_id)
 }
 
 /// Checks new fields that lie within `depth` others, and all that they contain.
-pub fn check(fields: &[NestedFieldRef], depth: usize) -> Result<()> {
+pub(crate) fn check(fields: &[NestedFieldRef], depth: usize) -> Result<()> {
     let mut names = HashSet::default();
     for field in fields {
         if depth == DEPTH_MAX {
@@ -118,7 +118,7 @@ pub fn check(fields: &[NestedFieldRef], depth: usize) -> Result<()> {
 }
 
 /// Checks a new name for a field that lies within `depth` others.
-pub fn check_name(name: &str, depth: usize) -> Result<()> {
+pub(crate) fn check_name(name: &str, depth: usize) -> Result<()> {
     if name.is_empty() {
         return Err(ErrorKind::InvalidInput.error("a column name cannot be empty"));
     }
@@ -130,7 +130,7 @@ pub fn check_name(name: &str, depth: usize) -> Result<()> {
 }
 
 /// The error for a column beyond [`DEPTH_MAX`].
-pub fn too_deep() -> QueryError {
+pub(crate) fn too_deep() -> QueryError {
     let message = format!("a column may be nested at most {DEPTH_MAX} levels deep");
     ErrorKind::InvalidInput.error(message)
 }

@@ -42,7 +42,7 @@ const ENTRY_BYTES_PER_COLUMN: usize = 400;
 
 /// Which partition a file belongs to. Rows with different placements never share a file.
 #[derive(Clone, PartialEq)]
-pub struct Placement {
+pub(crate) struct Placement {
     /// The partition spec.
     pub spec_id: i32,
     /// The partition under that spec.
@@ -52,7 +52,7 @@ pub struct Placement {
 }
 
 /// Files that have been uploaded.
-pub struct NewFiles {
+pub(crate) struct NewFiles {
     /// Each file with the ID of its partition spec.
     pub files: Vec<(DataFile, i32)>,
     memory: Allowance,
@@ -60,25 +60,25 @@ pub struct NewFiles {
 
 impl NewFiles {
     /// No file yet.
-    pub fn new(query: &Query) -> Self {
+    pub(crate) fn new(query: &Query) -> Self {
         Self { files: Vec::new(), memory: Allowance::new(query, "new files") }
     }
 
     /// Adds a file whose entry takes `entry_bytes` of memory.
-    pub fn push(&mut self, file: DataFile, spec_id: i32, entry_bytes: usize) -> Result<()> {
+    pub(crate) fn push(&mut self, file: DataFile, spec_id: i32, entry_bytes: usize) -> Result<()> {
         self.memory.grow(entry_bytes)?;
         self.files.push((file, spec_id));
         Ok(())
     }
 
     /// The rows in all the files.
-    pub fn rows(&self) -> u64 {
+    pub(crate) fn rows(&self) -> u64 {
         self.files.iter().map(|(file, _)| file.record_count()).sum()
     }
 }
 
 /// Turns batches into files of the table's target size.
-pub struct FileSink<'a> {
+pub(crate) struct FileSink<'a> {
     table: &'a Table,
     format: ParquetFormat,
     uncommitted: &'a mut Uncommitted,
@@ -104,7 +104,7 @@ struct OpenFile {
 
 impl<'a> FileSink<'a> {
     /// Lists each file in `uncommitted` before it is created.
-    pub fn new(
+    pub(crate) fn new(
         query: &Query,
         table: &'a Table,
         format: ParquetFormat,
@@ -137,12 +137,12 @@ impl<'a> FileSink<'a> {
     }
 
     /// How the files are encoded.
-    pub fn format(&self) -> &ParquetFormat {
+    pub(crate) fn format(&self) -> &ParquetFormat {
         &self.format
     }
 
     /// Adds rows to the open file, or to a new one if the placement differs.
-    pub async fn write(&mut self, placement: &Placement, batch: &RecordBatch) -> Result<()> {
+    pub(crate) async fn write(&mut self, placement: &Placement, batch: &RecordBatch) -> Result<()> {
         for start in (0..batch.num_rows()).step_by(self.step_rows) {
             if let Some(file) = self.open.take_if(|file| file.placement != *placement) {
                 self.close(file).await?;
@@ -163,7 +163,7 @@ impl<'a> FileSink<'a> {
     }
 
     /// Waits until every file is stored.
-    pub async fn finish(mut self) -> Result<NewFiles> {
+    pub(crate) async fn finish(mut self) -> Result<NewFiles> {
         if let Some(file) = self.open.take() {
             self.close(file).await?;
         }

@@ -47,13 +47,13 @@ impl Target<'_> {
     }
 
     /// The result of an earlier request with this key. It is an error if that request differed.
-    pub async fn replay(&self, table: &Table) -> Result<Option<WriteResult>> {
+    pub(crate) async fn replay(&self, table: &Table) -> Result<Option<WriteResult>> {
         let Some(key) = self.key() else { return Ok(None) };
         self.replay_key(key, table).await
     }
 
     /// The same for a key that is not the request's own.
-    pub async fn replay_key(&self, key: &str, table: &Table) -> Result<Option<WriteResult>> {
+    pub(crate) async fn replay_key(&self, key: &str, table: &Table) -> Result<Option<WriteResult>> {
         let metadata = &table.metadata;
         let history = history_from(metadata, table.head());
         let (Some(current), Some(oldest)) = (history.first(), history.last()) else {

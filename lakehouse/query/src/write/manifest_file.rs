@@ -22,7 +22,7 @@ use crate::lakehouse::{Table, schemas_newest_first};
 const BLOCK_SIZE_BYTES: i64 = 64 << 20;
 
 /// A manifest that the snapshot `snapshot_id` adds. `entries` are all data files or all delete files of `spec`.
-pub fn encode(
+pub(crate) fn encode(
     table: &Table,
     spec: &PartitionSpec,
     entries: &[Entry<'_>],

@@ -31,7 +31,7 @@ pub(crate) async fn current(table: &Table) -> Result<Vec<ManifestFile>> {
 }
 
 /// Each manifest with the ID of its partition spec, in order.
-pub fn load_all(
+pub(crate) fn load_all(
     table: &Table,
     files: Vec<ManifestFile>,
 ) -> BoxStream<'_, Result<(i32, Arc<Manifest>)>> {
@@ -43,7 +43,7 @@ pub fn load_all(
 
 /// What a new snapshot does with a file.
 #[derive(Clone, Copy)]
-pub enum Entry<'a> {
+pub(crate) enum Entry<'a> {
     /// The file is new. It has this data sequence number, or else the snapshot's.
     Added(&'a DataFile, Option<i64>),
     /// The file stays, in another manifest.
@@ -54,7 +54,7 @@ pub enum Entry<'a> {
 
 impl<'a> Entry<'a> {
     /// The file.
-    pub fn file(self) -> &'a DataFile {
+    pub(crate) fn file(self) -> &'a DataFile {
         match self {
             Self::Added(file, _) => file,
             Self::Existing(entry) | Self::Deleted(entry) => entry.data_file(),
@@ -69,19 +69,19 @@ struct Group {
 }
 
 /// The entries of the manifests that a snapshot adds.
-pub struct NewManifests<'a> {
+pub(crate) struct NewManifests<'a> {
     table: &'a Table,
     groups: BTreeMap<Group, Vec<Entry<'a>>>,
 }
 
 impl<'a> NewManifests<'a> {
     /// Starts with no entry.
-    pub fn new(table: &'a Table) -> Self {
+    pub(crate) fn new(table: &'a Table) -> Self {
         Self { table, groups: BTreeMap::new() }
     }
 
     /// Adds the entry of a file under the partition spec `spec_id`.
-    pub fn add(&mut self, spec_id: i32, entry: Entry<'a>) -> Result<()> {
+    pub(crate) fn add(&mut self, spec_id: i32, entry: Entry<'a>) -> Result<()> {
         let file = entry.file();
         if self.spec(spec_id)?.fields().len() != file.partition().fields().len() {
             let (name, path) = (&self.table.name, file.file_path());
@@ -100,12 +100,12 @@ impl<'a> NewManifests<'a> {
     }
 
     /// All entries.
-    pub fn entries(&self) -> impl Iterator<Item = Entry<'a>> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = Entry<'a>> {
         self.groups.values().flatten().copied()
     }
 
     /// Uploads the manifests.
-    pub async fn write(
+    pub(crate) async fn write(
         &self,
         snapshot_id: i64,
         uncommitted: &mut Uncommitted,

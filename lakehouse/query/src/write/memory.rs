@@ -13,7 +13,7 @@ const OVERDRAFT_DIVISOR: usize = 16;
 const COLUMN_BYTES: usize = 12 << 10;
 
 /// Fails if the query's memory is too small to write so many primitive columns.
-pub fn check_width(query: &Query, columns: usize) -> Result<()> {
+pub(crate) fn check_width(query: &Query, columns: usize) -> Result<()> {
     let needed_bytes = columns.saturating_mul(COLUMN_BYTES);
     if needed_bytes <= query_bytes_max(query) {
         return Ok(());
@@ -26,12 +26,12 @@ pub fn check_width(query: &Query, columns: usize) -> Result<()> {
 }
 
 /// An empty reservation.
-pub fn reservation(query: &Query, purpose: &str) -> MemoryReservation {
+pub(crate) fn reservation(query: &Query, purpose: &str) -> MemoryReservation {
     MemoryConsumer::new(purpose).register(&query.pool)
 }
 
 /// The most memory that the query can get.
-pub fn query_bytes_max(query: &Query) -> usize {
+pub(crate) fn query_bytes_max(query: &Query) -> usize {
     let config = &query.service.config;
     config.query_memory_bytes.min(config.memory_bytes) as usize
 }
@@ -40,7 +40,7 @@ pub fn query_bytes_max(query: &Query) -> usize {
 ///
 /// A sort takes all that the pool has and spills only when it is refused more. A full pool
 /// is therefore exceeded by a little, which makes the sort spill, before the statement fails.
-pub struct Allowance {
+pub(crate) struct Allowance {
     reservation: MemoryReservation,
     overdraft_bytes: usize,
     overdraft_bytes_max: usize,
@@ -48,13 +48,13 @@ pub struct Allowance {
 
 impl Allowance {
     /// Starts empty. Errors name `purpose`.
-    pub fn new(query: &Query, purpose: &str) -> Self {
+    pub(crate) fn new(query: &Query, purpose: &str) -> Self {
         let overdraft_bytes_max = query_bytes_max(query) / OVERDRAFT_DIVISOR;
         Self { reservation: reservation(query, purpose), overdraft_bytes: 0, overdraft_bytes_max }
     }
 
     /// Charges `bytes` more, until the allowance is dropped.
-    pub fn grow(&mut self, bytes: usize) -> Result<()> {
+    pub(crate) fn grow(&mut self, bytes: usize) -> Result<()> {
         match self.reservation.try_grow(bytes) {
             Ok(()) => self.overdraft_bytes = self.overdraft_bytes.saturating_sub(bytes),
             Err(error) if self.overdraft_bytes + bytes > self.overdraft_bytes_max => {

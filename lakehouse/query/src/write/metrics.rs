@@ -14,7 +14,11 @@ use parquet_58::file::metadata::{ColumnChunkMetaData, ParquetMetaData};
 use super::parquet_format::ParquetFormat;
 
 /// Adds the NaNs of each floating-point column to `counts`. Parquet's bounds leave them out.
-pub fn count_nans(schema: &StructType, columns: &[ArrayRef], counts: &mut HashMap<i32, u64>) {
+pub(crate) fn count_nans(
+    schema: &StructType,
+    columns: &[ArrayRef],
+    counts: &mut HashMap<i32, u64>,
+) {
     for (field, column) in schema.fields().iter().zip(columns) {
         let nans = match &*field.field_type {
             Type::Primitive(PrimitiveType::Float) => {
@@ -34,7 +38,7 @@ pub fn count_nans(schema: &StructType, columns: &[ArrayRef], counts: &mut HashMa
 }
 
 /// A manifest entry with the metrics of a finished file.
-pub fn describe(
+pub(crate) fn describe(
     footer: &ParquetMetaData,
     format: &ParquetFormat,
     table: &TableMetadata,

@@ -23,7 +23,7 @@ use crate::service::Query;
 pub(super) const SMALL_PERCENT: u64 = 75;
 
 /// A partial compaction. Every data file with deleted rows must be in one of its fields.
-pub struct Compaction {
+pub(crate) struct Compaction {
     /// The data files to rewrite.
     pub rewritten: Vec<FileTask>,
     /// All deleted positions of the data files that stay, by location.
@@ -31,7 +31,7 @@ pub struct Compaction {
 }
 
 /// Plans a partial compaction of a table's current snapshot, if it needs one.
-pub type Choose<'a> =
+pub(crate) type Choose<'a> =
     &'a (dyn Fn(Arc<Table>) -> BoxFuture<'a, Result<Option<Compaction>>> + Send + Sync);
 
 /// Writes the files of the compaction that `choose` plans.
@@ -71,7 +71,7 @@ pub(super) fn no_changes() -> Changes {
 }
 
 /// Whether a data file is worth merging with others.
-pub fn is_small(table: &Table, task: &FileTask) -> Result<bool> {
+pub(crate) fn is_small(table: &Table, task: &FileTask) -> Result<bool> {
     let target_bytes = table.metadata.table_properties().write_target_file_size_bytes()? as u64;
     Ok(task.data.entry.file_size_in_bytes() < target_bytes / 100 * SMALL_PERCENT)
 }

@@ -24,7 +24,7 @@ use crate::scan::{FileTask, TableScan, Version, current_files};
 use crate::service::Query;
 
 /// What new rows replace.
-pub enum Scope {
+pub(crate) enum Scope {
     /// All rows.
     Table,
     /// The partitions in which the identity fields at these indexes of the current spec have these values.
@@ -34,10 +34,10 @@ pub enum Scope {
 }
 
 /// Gives the scope, for the state of the table that the statement runs on.
-pub type ScopeIn<'a> = &'a (dyn Fn(&Table) -> Result<Scope> + Send + Sync);
+pub(crate) type ScopeIn<'a> = &'a (dyn Fn(&Table) -> Result<Scope> + Send + Sync);
 
 /// The removal of all rows, which are counted when it is committed.
-pub fn truncate() -> Changes {
+pub(crate) fn truncate() -> Changes {
     let removed = Removal { extent: Extent::Everything, ..Removal::default() };
     Changes { operation: Operation::Delete, rows: 0, added: Vec::new(), removed }
 }

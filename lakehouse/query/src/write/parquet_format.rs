@@ -23,7 +23,7 @@ use crate::scan::lineage_fields;
 const BOUND_BYTES_MAX: usize = 64;
 
 /// How the files of one kind are encoded.
-pub struct ParquetFormat {
+pub(crate) struct ParquetFormat {
     /// Rows or position deletes.
     pub content: DataContentType,
     /// The columns that have metrics in manifests.
@@ -40,12 +40,12 @@ pub struct ParquetFormat {
 
 impl ParquetFormat {
     /// Data files under the current schema.
-    pub fn data(metadata: &TableMetadata) -> Result<Self> {
+    pub(crate) fn data(metadata: &TableMetadata) -> Result<Self> {
         Self::new(metadata, DataContentType::Data, metadata.current_schema().clone())
     }
 
     /// Data files for rows that come from other files, and keep their lineage if the table has any.
-    pub fn moved_rows(table: &Table) -> Result<Self> {
+    pub(crate) fn moved_rows(table: &Table) -> Result<Self> {
         let metadata = &table.metadata;
         let schema = metadata.current_schema().clone();
         let stored = Schema::clone(&schema).into_builder().with_fields(lineage_fields(table));
@@ -56,7 +56,7 @@ impl ParquetFormat {
     }
 
     /// Position delete files.
-    pub fn position_deletes(metadata: &TableMetadata) -> Result<Self> {
+    pub(crate) fn position_deletes(metadata: &TableMetadata) -> Result<Self> {
         let fields = [delete_file_path_field().clone(), delete_file_pos_field().clone()];
         let schema = Schema::builder().with_fields(fields).build()?;
         Self::new(metadata, DataContentType::PositionDeletes, Arc::new(schema))
@@ -89,7 +89,7 @@ impl ParquetFormat {
     }
 
     /// Starts a file in memory.
-    pub fn encoder(&self) -> Result<Encoder> {
+    pub(crate) fn encoder(&self) -> Result<Encoder> {
         let file =
             SerializedFileWriter::new(Vec::new(), self.root.clone(), self.properties.clone());
         Ok(Encoder::new(file.map_err(encoding_failed)?, self.arrow.clone()))
@@ -97,7 +97,7 @@ impl ParquetFormat {
 }
 
 /// The Parquet form of a table's codec.
-pub fn compression(codec: CompressionCodec) -> Result<Compression> {
+pub(crate) fn compression(codec: CompressionCodec) -> Result<Compression> {
     let compression = match codec {
         CompressionCodec::None => Ok(Compression::UNCOMPRESSED),
         CompressionCodec::Snappy => Ok(Compression::SNAPPY),
@@ -138,6 +138,6 @@ fn annotate_uuids(node: &TypePtr, schema: &Schema) -> Result<TypePtr, ParquetErr
 }
 
 /// The error for a file that cannot be encoded.
-pub fn encoding_failed(error: impl Display) -> QueryError {
+pub(crate) fn encoding_failed(error: impl Display) -> QueryError {
     ErrorKind::Internal.error(format!("cannot encode a Parquet file: {error}"))
 }

@@ -14,7 +14,7 @@ use crate::error::{ErrorKind, Result};
 
 /// A partition field as a statement gives it.
 #[derive(Clone)]
-pub struct PartitionTerm {
+pub(crate) struct PartitionTerm {
     /// The path of its column.
     pub source: Vec<Ident>,
     /// What is computed from the column.
@@ -25,12 +25,12 @@ pub struct PartitionTerm {
 
 impl PartitionTerm {
     /// A field of the top-level column with exactly this name.
-    pub fn of_column(column: String, transform: Transform) -> Self {
+    pub(crate) fn of_column(column: String, transform: Transform) -> Self {
         Self { source: vec![Ident::with_quote('"', column)], transform, name: None }
     }
 
     /// Whether a field of a spec has this source and transform.
-    pub fn is(&self, schema: &Schema, field: &PartitionField) -> bool {
+    pub(crate) fn is(&self, schema: &Schema, field: &PartitionField) -> bool {
         let found = fields::find(schema.as_struct().fields(), &self.source);
         field.transform == self.transform && found.is_ok_and(|it| it.field.id == field.source_id)
     }
@@ -56,7 +56,7 @@ impl PartitionTerm {
 }
 
 /// The name of a field in `CREATE TABLE`, unless the statement gives one.
-pub fn default_name(column: &str, transform: Transform) -> String {
+pub(crate) fn default_name(column: &str, transform: Transform) -> String {
     match transform {
         Transform::Identity => column.to_owned(),
         Transform::Bucket(_) => format!("{column}_bucket"),
@@ -66,7 +66,7 @@ pub fn default_name(column: &str, transform: Transform) -> String {
 }
 
 /// The spec of a new table.
-pub fn first(schema: &Schema, terms: &[PartitionTerm]) -> Result<UnboundPartitionSpec> {
+pub(crate) fn first(schema: &Schema, terms: &[PartitionTerm]) -> Result<UnboundPartitionSpec> {
     let mut spec = PartitionSpec::builder(schema.clone());
     for term in terms {
         let (_, column) = term.bind(schema)?;
@@ -77,7 +77,7 @@ pub fn first(schema: &Schema, terms: &[PartitionTerm]) -> Result<UnboundPartitio
 }
 
 /// The next spec of an existing table.
-pub struct NextSpec<'a> {
+pub(crate) struct NextSpec<'a> {
     metadata: &'a TableMetadata,
     schema: &'a Schema,
     fields: Vec<PartitionField>,
@@ -88,7 +88,11 @@ pub struct NextSpec<'a> {
 
 impl<'a> NextSpec<'a> {
     /// Starts as the current spec. `schema` and `version` are those that it will be used with.
-    pub fn new(metadata: &'a TableMetadata, schema: &'a Schema, version: FormatVersion) -> Self {
+    pub(crate) fn new(
+        metadata: &'a TableMetadata,
+        schema: &'a Schema,
+        version: FormatVersion,
+    ) -> Self {
         let keeps_positions = version == FormatVersion::V1;
         let mut fields = metadata.default_partition_spec().fields().to_vec();
         fields.retain(|field| keeps_positions || field.transform != Transform::Void);
@@ -96,12 +100,12 @@ impl<'a> NextSpec<'a> {
     }
 
     /// The fields that have not been dropped.
-    pub fn active(&self) -> impl Iterator<Item = &PartitionField> {
+    pub(crate) fn active(&self) -> impl Iterator<Item = &PartitionField> {
         self.fields.iter().filter(|field| field.transform != Transform::Void)
     }
 
     /// Drops a field.
-    pub fn remove(&mut self, field_id: i32) {
+    pub(crate) fn remove(&mut self, field_id: i32) {
         self.fields.retain(|field| self.keeps_positions || field.field_id != field_id);
         for field in self.fields.iter_mut().filter(|field| field.field_id == field_id) {
             field.transform = Transform::Void;
@@ -113,7 +117,7 @@ impl<'a> NextSpec<'a> {
     }
 
     /// Adds a field after the others.
-    pub fn add(&mut self, term: &PartitionTerm) -> Result<()> {
+    pub(crate) fn add(&mut self, term: &PartitionTerm) -> Result<()> {
         let (source_id, column) = term.bind(self.schema)?;
         let transform = term.transform;
         self.check_not_redundant(source_id, transform)?;
@@ -150,7 +154,7 @@ impl<'a> NextSpec<'a> {
     }
 
     /// Makes these the fields. In version 1, those that the table has already keep their positions.
-    pub fn set(&mut self, terms: &[PartitionTerm]) -> Result<()> {
+    pub(crate) fn set(&mut self, terms: &[PartitionTerm]) -> Result<()> {
         let mut added: Vec<&PartitionTerm> = terms.iter().collect();
         for field in self.active().cloned().collect::<Vec<_>>() {
             let is_same = |term: &&PartitionTerm| {
@@ -166,7 +170,7 @@ impl<'a> NextSpec<'a> {
     }
 
     /// The table's spec with these fields if it has one, as a catalog would find it, or else a new one.
-    pub fn build(self) -> Result<PartitionSpec> {
+    pub(crate) fn build(self) -> Result<PartitionSpec> {
         let mut sources = self.fields.iter();
         if let Some(field) = sources.find(|it| self.schema.field_by_id(it.source_id).is_none()) {
             return Err(ErrorKind::InvalidInput.error(format!(
@@ -232,7 +236,7 @@ impl<'a> NextSpec<'a> {
 
 /// Iceberg's Java library cannot load a table in which a column has the name of another column's partition field,
 /// in whichever spec.
-pub fn check_column_names(metadata: &TableMetadata, next: &Schema) -> Result<()> {
+pub(crate) fn check_column_names(metadata: &TableMetadata, next: &Schema) -> Result<()> {
     for field in metadata.partition_specs_iter().flat_map(|spec| spec.fields()) {
         let Some(id) = next.field_id_by_name(&field.name) else { continue };
         let is_new = metadata.current_schema().field_id_by_name(&field.name) != Some(id);

@@ -20,11 +20,11 @@ use super::memory::Allowance;
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// The partitions that one statement may write to. Each gets at least one file.
-pub const PARTITIONS_MAX: usize = 1 << 20;
+pub(crate) const PARTITIONS_MAX: usize = 1 << 20;
 const MICROSECONDS_PER_DAY: i64 = 86_400_000_000;
 
 /// The partitions that a statement has produced rows for, numbered in order of appearance.
-pub struct Partitions {
+pub(crate) struct Partitions {
     metadata: TableMetadataRef,
     numbers: HashMap<Arc<Struct>, usize>,
     values: Vec<Arc<Struct>>,
@@ -33,17 +33,17 @@ pub struct Partitions {
 
 impl Partitions {
     /// Starts with no partition.
-    pub fn new(metadata: TableMetadataRef, memory: Allowance) -> Self {
+    pub(crate) fn new(metadata: TableMetadataRef, memory: Allowance) -> Self {
         Self { metadata, numbers: HashMap::default(), values: Vec::new(), memory }
     }
 
     /// The partition with a number that [`Self::assign`] returned.
-    pub fn value(&self, number: usize) -> Struct {
+    pub(crate) fn value(&self, number: usize) -> Struct {
         Struct::clone(&self.values[number])
     }
 
     /// The partition number of each row. The batch has the table's columns and types.
-    pub fn assign(&mut self, batch: &RecordBatch) -> Result<Vec<usize>> {
+    pub(crate) fn assign(&mut self, batch: &RecordBatch) -> Result<Vec<usize>> {
         let metadata = self.metadata.clone();
         let schema = metadata.current_schema().as_struct();
         let fields = metadata.default_partition_spec().fields().iter();
@@ -79,7 +79,7 @@ impl Partitions {
 }
 
 /// An estimate of the memory that a partition value takes in a map.
-pub fn partition_bytes(partition: &Struct) -> usize {
+pub(crate) fn partition_bytes(partition: &Struct) -> usize {
     let text = partition.iter().map(|value| match value {
         Some(Literal::Primitive(PrimitiveLiteral::String(text))) => text.len(),
         Some(Literal::Primitive(PrimitiveLiteral::Binary(bytes))) => bytes.len(),

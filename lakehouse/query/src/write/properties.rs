@@ -12,7 +12,7 @@ use crate::error::{ErrorKind, QueryError, Result};
 use crate::service::Query;
 
 /// Followed by a column's full name, these set something for that column.
-pub const COLUMN_PREFIXES: [&str; 5] = [
+pub(crate) const COLUMN_PREFIXES: [&str; 5] = [
     "write.metadata.metrics.column.",
     "write.parquet.bloom-filter-enabled.column.",
     "write.parquet.bloom-filter-fpp.column.",
@@ -29,7 +29,7 @@ const LOCATIONS: [&str; 4] = [
 ];
 
 /// The value of the property `format-version`.
-pub fn format_version(value: &str) -> Result<FormatVersion> {
+pub(crate) fn format_version(value: &str) -> Result<FormatVersion> {
     match value {
         "1" => Ok(FormatVersion::V1),
         "2" => Ok(FormatVersion::V2),
@@ -39,7 +39,7 @@ pub fn format_version(value: &str) -> Result<FormatVersion> {
 }
 
 /// Checks the values of the properties that Iceberg defines.
-pub fn check_values(all: &HashMap<String, String>) -> Result<()> {
+pub(crate) fn check_values(all: &HashMap<String, String>) -> Result<()> {
     for (key, value) in all {
         check_value(key, value)?;
     }
@@ -54,7 +54,7 @@ pub fn check_values(all: &HashMap<String, String>) -> Result<()> {
 }
 
 /// Checks the properties that name locations. A table that is being created has no location yet.
-pub fn check_paths(
+pub(crate) fn check_paths(
     query: &Query,
     table_location: Option<&str>,
     properties: &HashMap<String, String>,

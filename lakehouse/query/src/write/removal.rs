@@ -18,7 +18,7 @@ use crate::scan::{FileTask, LiveFile, current_files};
 
 /// What a statement removes.
 #[derive(Default)]
-pub struct Removal {
+pub(crate) struct Removal {
     /// Data files that leave the table, with their deletes.
     pub data: Vec<FileTask>,
     /// Data files that stay, with those of their deletes that the statement's new delete files include.
@@ -31,7 +31,7 @@ pub struct Removal {
 
 /// What a statement removes besides the files that it lists.
 #[derive(Default)]
-pub enum Extent {
+pub(crate) enum Extent {
     /// Nothing.
     #[default]
     Listed,
@@ -50,7 +50,7 @@ pub enum Extent {
 
 /// The manifests of the snapshot that a commit is based on.
 #[derive(Default)]
-pub struct OldManifests {
+pub(crate) struct OldManifests {
     /// Those that the new snapshot lists as they are.
     pub kept: Vec<ManifestFile>,
     /// Those whose entries move to new manifests, each with the ID of its partition spec.
@@ -104,7 +104,7 @@ pub(super) fn is_late(delete: &LiveFile, data_sequence: i64) -> bool {
 
 impl OldManifests {
     /// Whether a file leaves the table.
-    pub fn removes(&self, file: &DataFile) -> bool {
+    pub(crate) fn removes(&self, file: &DataFile) -> bool {
         match file.content_type() {
             DataContentType::Data => self.data.contains(file),
             _ => self.deletes.contains(file),
@@ -114,7 +114,7 @@ impl OldManifests {
 
 impl Removal {
     /// Whether it removes nothing from any snapshot.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.data.is_empty() && self.superseded.is_empty() && matches!(self.extent, Extent::Listed)
     }
 
@@ -141,7 +141,7 @@ impl Removal {
     }
 
     /// Finds the files in the table's current snapshot.
-    pub async fn apply(&self, table: &Table) -> Result<OldManifests> {
+    pub(crate) async fn apply(&self, table: &Table) -> Result<OldManifests> {
         let (data, deletes) = self.files(table).await?;
         let list = manifests::current(table).await?;
         let small = match self.extent {

@@ -8,7 +8,7 @@ use crate::lakehouse::{Table, may_have_false_nulls};
 use crate::scan::LiveFile;
 
 /// Whether a data file has a null partition value although its rows may not be null there.
-pub fn has_false_null(table: &Table, live: &LiveFile) -> bool {
+pub(crate) fn has_false_null(table: &Table, live: &LiveFile) -> bool {
     let Some(spec) = table.metadata.partition_spec_by_id(live.spec_id) else { return false };
     let file = live.entry.data_file();
     spec.fields().iter().zip(file.partition().iter()).any(|(field, value)| {
@@ -27,7 +27,7 @@ fn is_all_null(file: &DataFile, field: &PartitionField) -> bool {
 
 /// Whether the Avro schema of a manifest defines a type twice, which other readers refuse. That happened where two
 /// partition fields had the same decimal or fixed type.
-pub async fn repeats_a_type(table: &Table, manifest: &ManifestFile) -> Result<bool> {
+pub(crate) async fn repeats_a_type(table: &Table, manifest: &ManifestFile) -> Result<bool> {
     let Some(spec) = table.metadata.partition_spec_by_id(manifest.partition_spec_id) else {
         return Ok(false);
     };

@@ -34,13 +34,14 @@ use crate::scan::children;
 use crate::service::INDEX_PROPERTY_PREFIX;
 
 /// Plans the new table from the current snapshots of its sources. It is called again after a conflict.
-pub type Replacement<'a> = &'a (dyn Fn() -> BoxFuture<'a, Result<Content<'a>>> + Send + Sync);
+pub(crate) type Replacement<'a> =
+    &'a (dyn Fn() -> BoxFuture<'a, Result<Content<'a>>> + Send + Sync);
 
 type Start<'a> =
     Box<dyn Fn() -> BoxFuture<'a, Result<SendableRecordBatchStream>> + Send + Sync + 'a>;
 
 /// A table's new definition, and its rows.
-pub struct Content<'a> {
+pub(crate) struct Content<'a> {
     /// The definition. Its properties are added to the table's.
     pub layout: Layout,
     /// Whether the columns are those of a query, and not declared.

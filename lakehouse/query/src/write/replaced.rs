@@ -18,7 +18,7 @@ const HOUR_MICROSECONDS: i64 = 3_600_000_000;
 type Tuple = Vec<ScalarValue>;
 
 /// The partitions whose fields have certain values.
-pub struct ReplacedPartitions {
+pub(crate) struct ReplacedPartitions {
     fields: Vec<Field>,
     tuples: HashSet<Tuple>,
     /// The files of earlier specs that the statement has searched for rows of these partitions.
@@ -35,7 +35,7 @@ struct Field {
 
 /// The data files that may have rows of the partitions.
 #[derive(Default)]
-pub struct Found {
+pub(crate) struct Found {
     /// Those that have no other rows.
     pub whole: Vec<FileTask>,
     /// Those whose spec lacks one of the fields, or whose partition is in doubt.
@@ -51,7 +51,7 @@ struct Projection {
 
 impl ReplacedPartitions {
     /// No partition yet. They will be told apart by the fields at these `indexes` of the current spec.
-    pub fn new(table: &Table, indexes: impl Iterator<Item = usize>) -> Self {
+    pub(crate) fn new(table: &Table, indexes: impl Iterator<Item = usize>) -> Self {
         let (spec, types) =
             (table.metadata.default_partition_spec(), table.metadata.default_partition_type());
         let fields = indexes.map(|index| Field {
@@ -64,7 +64,7 @@ impl ReplacedPartitions {
     }
 
     /// Adds the partitions in which the fields have these values.
-    pub fn insert_values(&mut self, values: &[ScalarValue]) -> Result<()> {
+    pub(crate) fn insert_values(&mut self, values: &[ScalarValue]) -> Result<()> {
         let mut tuple = Vec::new();
         for (field, value) in self.fields.iter().zip(values) {
             tuple.push(value.cast_to(&literal_value(None, &field.value_type)?.data_type())?);
@@ -74,19 +74,19 @@ impl ReplacedPartitions {
     }
 
     /// Adds a partition of the current spec.
-    pub fn insert(&mut self, partition: &Struct) -> Result<()> {
+    pub(crate) fn insert(&mut self, partition: &Struct) -> Result<()> {
         let tuple = self.tuple(partition)?;
         self.tuples.insert(tuple);
         Ok(())
     }
 
     /// Whether a partition of the current spec is one of them.
-    pub fn contains(&self, partition: &Struct) -> Result<bool> {
+    pub(crate) fn contains(&self, partition: &Struct) -> Result<bool> {
         Ok(self.tuples.contains(&self.tuple(partition)?))
     }
 
     /// Searches the table's current snapshot.
-    pub async fn find(&self, table: &Table) -> Result<Found> {
+    pub(crate) async fn find(&self, table: &Table) -> Result<Found> {
         let mut found = Found::default();
         if self.tuples.is_empty() {
             return Ok(found);
@@ -115,7 +115,7 @@ impl ReplacedPartitions {
     }
 
     /// Whether [`Self::mixed`] is still what the table has.
-    pub async fn has_same_mixed_files(&self, table: &Table) -> Result<bool> {
+    pub(crate) async fn has_same_mixed_files(&self, table: &Table) -> Result<bool> {
         Ok(are_same_rows(&self.find(table).await?.mixed, &self.mixed))
     }
 

@@ -8,7 +8,7 @@
 //! decrease, so its history expires oldest first and without gaps. The earliest one that has not passed says when an
 //! idle table has to be looked at again.
 
-pub mod policy;
+pub(crate) mod policy;
 #[cfg(test)]
 mod tests;
 mod writers;
@@ -29,7 +29,7 @@ use super::branches::{ancestor_ids, commits_ahead};
 use super::idempotency::predecessor_of;
 use crate::error::Result;
 
-pub const NEVER: i64 = i64::MAX;
+pub(crate) const NEVER: i64 = i64::MAX;
 /// Marks a snapshot that is staged for write-audit-publish.
 const STAGED: &str = "wap.id";
 /// The commits of a branch that are kept for its sake. They take about 10 MB of metadata.
@@ -37,7 +37,7 @@ const UNPUBLISHED_COMMITS_MAX: usize = 10_000;
 
 /// Which rules apply, and when.
 #[derive(Clone, Copy)]
-pub struct Rules {
+pub(crate) struct Rules {
     pub now_ms: i64,
     /// Adds the limit on the count, and spares what readers and writers may still be using.
     pub is_automatic: bool,
@@ -47,7 +47,7 @@ pub struct Rules {
 
 /// What the retention policy no longer keeps, and what holds it up.
 #[derive(Default)]
-pub struct Expired {
+pub(crate) struct Expired {
     /// Branches and tags.
     pub references: Vec<String>,
     /// Snapshots, in ascending order.
@@ -65,13 +65,13 @@ pub struct Expired {
 }
 
 impl Expired {
-    pub fn contains(&self, snapshot_id: i64) -> bool {
+    pub(crate) fn contains(&self, snapshot_id: i64) -> bool {
         self.snapshot_ids.binary_search(&snapshot_id).is_ok()
     }
 }
 
 /// Applies the policy.
-pub fn expired(
+pub(crate) fn expired(
     metadata: &TableMetadata,
     references: &BTreeMap<String, SnapshotReference>,
     rules: Rules,

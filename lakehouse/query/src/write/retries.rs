@@ -14,7 +14,7 @@ use crate::lakehouse::{CommitOutcome, Table, TableName};
 const LOST_RACES_MAX: usize = 100;
 
 /// The retries that a statement has left.
-pub struct Retries {
+pub(crate) struct Retries {
     left: usize,
     /// Lost races that do not count as retries.
     races_left: usize,
@@ -29,7 +29,7 @@ pub struct Retries {
 
 impl Retries {
     /// Starts the clock of `commit.retry.total-timeout-ms`.
-    pub fn new(table: &Table) -> Result<Self> {
+    pub(crate) fn new(table: &Table) -> Result<Self> {
         let (properties, clock) = (table.metadata.table_properties(), Clock::system());
         let is_limited =
             table.metadata.properties().contains_key(TableProperties::PROPERTY_COMMIT_NUM_RETRIES);
@@ -49,7 +49,7 @@ impl Retries {
     }
 
     /// Waits for the next attempt, or returns false if there is none.
-    pub async fn wait(&mut self) -> bool {
+    pub(crate) async fn wait(&mut self) -> bool {
         // Up to double, so that the losers of a race do not meet again.
         let percent = 100 + self.jitter.below(100) as u32;
         let wait = (self.backoff.pause().saturating_mul(percent) / 100).min(self.wait_max);
@@ -63,7 +63,7 @@ impl Retries {
     }
 
     /// Waits after a conflict, or fails if no attempt is left.
-    pub async fn after_conflict(&mut self, name: &TableName) -> Result<()> {
+    pub(crate) async fn after_conflict(&mut self, name: &TableName) -> Result<()> {
         if self.wait().await {
             return Ok(());
         }
@@ -77,7 +77,7 @@ impl Retries {
 
     /// Waits after another commit came first, if only the commit has to be repeated and not the statement.
     /// The wait does not grow, since that would hand the table to whoever has waited least.
-    pub async fn after_lost_race(&mut self, name: &TableName) -> Result<()> {
+    pub(crate) async fn after_lost_race(&mut self, name: &TableName) -> Result<()> {
         let percent = self.jitter.below(100) as u32;
         let wait = (self.wait_min.saturating_mul(percent) / 100).min(self.wait_max);
         if self.races_left == 0 || !self.has_time_for(wait) {
@@ -89,7 +89,7 @@ impl Retries {
     }
 
     /// Waits after a commit that the table does not show as applied, or fails if it is not to be repeated.
-    pub async fn after(&mut self, outcome: CommitOutcome, name: &TableName) -> Result<()> {
+    pub(crate) async fn after(&mut self, outcome: CommitOutcome, name: &TableName) -> Result<()> {
         let CommitOutcome::Failed(failure) = outcome else {
             return self.after_conflict(name).await;
         };

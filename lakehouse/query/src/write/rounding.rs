@@ -11,7 +11,7 @@ use super::cast::{Misfit, cast_exactly, lost, refuse};
 use crate::text::uuids::{self, UUID};
 
 /// Like [`cast_exactly`], but rounds numbers. Halves go away from zero, but from a float to the even integer.
-pub fn cast_rounding(source: &ArrayRef, to: &DataType) -> Result<ArrayRef, Misfit> {
+pub(crate) fn cast_rounding(source: &ArrayRef, to: &DataType) -> Result<ArrayRef, Misfit> {
     let rounded: ArrayRef = match (source.data_type(), to) {
         (from, _) if from == to => source.clone(),
         (from, _) if *from == UUID && to.is_string() => uuids::texts(source),

@@ -13,7 +13,7 @@ use crate::error::{ErrorKind, Result};
 const DECIMAL_DIGITS_MAX: i32 = 38;
 
 /// Numbers the fields before their children, as catalogs do when they assign IDs themselves.
-pub fn struct_fields(fields: &[FieldRef], last_id: &mut i32) -> Result<Vec<NestedFieldRef>> {
+pub(crate) fn struct_fields(fields: &[FieldRef], last_id: &mut i32) -> Result<Vec<NestedFieldRef>> {
     if fields.is_empty() {
         return Err(ErrorKind::InvalidInput.error("a table or struct needs at least one column"));
     }
@@ -42,7 +42,7 @@ pub fn struct_fields(fields: &[FieldRef], last_id: &mut i32) -> Result<Vec<Neste
 }
 
 /// The type of a field, whose children get IDs after `last_id`.
-pub fn field_type(field: &Field, last_id: &mut i32) -> Result<Type> {
+pub(crate) fn field_type(field: &Field, last_id: &mut i32) -> Result<Type> {
     use DataType::{FixedSizeList, LargeList, LargeListView, List, ListView};
     if *field.data_type() == crate::type_names::variant_type() {
         let message =

@@ -56,7 +56,7 @@ const fn untotalled(name: &'static str, measure: fn(&DataFile) -> u64) -> Counte
 }
 
 /// What a statement does to a table.
-pub struct Changes {
+pub(crate) struct Changes {
     /// The kind of snapshot.
     pub operation: Operation,
     /// The row count in the response.
@@ -69,7 +69,7 @@ pub struct Changes {
 
 impl Changes {
     /// Whether there is no new file.
-    pub fn adds_nothing(&self) -> bool {
+    pub(crate) fn adds_nothing(&self) -> bool {
         self.added.iter().all(|added| added.files.is_empty())
     }
 }
@@ -123,7 +123,7 @@ pub(crate) async fn write_snapshot(
 }
 
 /// Adds the live entries of the rewritten manifests, and marks those of removed files as deleted.
-pub fn carry_over<'a>(new: &mut NewManifests<'a>, old: &'a OldManifests) -> Result<()> {
+pub(crate) fn carry_over<'a>(new: &mut NewManifests<'a>, old: &'a OldManifests) -> Result<()> {
     for (spec_id, manifest) in &old.rewritten {
         for entry in manifest.entries().iter().filter(|entry| entry.is_alive()) {
             let stays = !old.removes(entry.data_file());

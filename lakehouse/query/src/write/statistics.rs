@@ -26,7 +26,7 @@ use crate::service::Query;
 const INDEX_FILES_MAX: usize = 2;
 
 /// An encoded index.
-pub struct IndexBlob {
+pub(crate) struct IndexBlob {
     /// The indexed column.
     pub field_id: i32,
     /// The snapshot that it was built from.

@@ -29,7 +29,7 @@ struct Pace {
 }
 
 /// The right to load a table and commit to it, until it is dropped.
-pub struct Turn {
+pub(crate) struct Turn {
     pace: OwnedMutexGuard<Pace>,
     clock: Clock,
     start: Monotonic,
@@ -37,7 +37,7 @@ pub struct Turn {
 
 impl Turn {
     /// Waits for the earlier writes of this process. `clock` must be the same in every call.
-    pub async fn take(table: Uuid, clock: &Clock) -> Self {
+    pub(crate) async fn take(table: Uuid, clock: &Clock) -> Self {
         let mut pace = pace_of(table, clock.now()).lock_owned().await;
         let idle = clock.now().since(pace.last_end);
         if idle >= pace.pause {

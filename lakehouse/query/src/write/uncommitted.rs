@@ -20,11 +20,11 @@ const DELETES_IN_FLIGHT_MAX: usize = 16;
 
 /// What a statement has created and no snapshot refers to. Dropping it starts the removal.
 #[derive(Default)]
-pub struct Uncommitted(Created);
+pub(crate) struct Uncommitted(Created);
 
 /// A list of files. Dropping it removes nothing.
 #[derive(Default)]
-pub struct Created {
+pub(crate) struct Created {
     store: Option<Arc<dyn ObjectStore>>,
     files: Vec<Path>,
     /// Background uploads hold it for reading, so that no file arrives after its deletion.
@@ -33,7 +33,7 @@ pub struct Created {
 
 impl Uncommitted {
     /// Lists a file that is about to be written, and returns its path in the table's store.
-    pub fn add(&mut self, table: &Table, location: &str) -> Result<Path> {
+    pub(crate) fn add(&mut self, table: &Table, location: &str) -> Result<Path> {
         let path = table.path(location)?;
         self.0.store = Some(table.store());
         self.0.files.push(path.clone());
@@ -41,7 +41,7 @@ impl Uncommitted {
     }
 
     /// Runs the upload of a listed file to its end, even if the statement is dropped.
-    pub async fn spawn_upload(
+    pub(crate) async fn spawn_upload(
         &self,
         upload: impl Future<Output = Result<()>> + Send + 'static,
     ) -> JoinHandle<Result<()>> {
@@ -53,28 +53,28 @@ impl Uncommitted {
     }
 
     /// The number of listed files.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.0.files.len()
     }
 
     /// Empties the list, before a commit is sent.
-    pub fn protect(&mut self) -> Created {
+    pub(crate) fn protect(&mut self) -> Created {
         mem::take(&mut self.0)
     }
 
     /// Undoes [`Self::protect`], once the table's history has shown that the commit did not happen.
-    pub fn restore(&mut self, created: Created) {
+    pub(crate) fn restore(&mut self, created: Created) {
         self.0 = created;
     }
 
     /// Deletes the listed files after the first `count`, which are all uploaded, in the background.
-    pub fn discard_after(&mut self, count: usize) {
+    pub(crate) fn discard_after(&mut self, count: usize) {
         let files = self.0.files.split_off(count.min(self.count()));
         Created { store: self.0.store.clone(), files, ..Created::default() }.remove();
     }
 
     /// Removes everything that is listed.
-    pub async fn discard(mut self) {
+    pub(crate) async fn discard(mut self) {
         if let Some(removal) = self.protect().remove() {
             _ = tokio::time::timeout(WAIT_MAX, removal).await;
         }

@@ -12,12 +12,12 @@ use tokio::task::{JoinError, JoinSet};
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// The least that S3 accepts. Some stores also require all parts but the last to be equal.
-pub const PART_BYTES: usize = 5 << 20;
+pub(crate) const PART_BYTES: usize = 5 << 20;
 /// One connection to S3 carries about 80 MB/s.
 const PARTS_IN_FLIGHT_MAX: usize = 4;
 
 /// An upload that is aborted if it is dropped before it is complete.
-pub struct Upload {
+pub(crate) struct Upload {
     /// None once it is complete.
     unfinished: Option<Box<dyn MultipartUpload>>,
     sending: JoinSet<object_store::Result<()>>,
@@ -25,19 +25,19 @@ pub struct Upload {
 
 impl Upload {
     /// Takes over an upload without parts.
-    pub fn new(upload: Box<dyn MultipartUpload>) -> Self {
+    pub(crate) fn new(upload: Box<dyn MultipartUpload>) -> Self {
         Self { unfinished: Some(upload), sending: JoinSet::new() }
     }
 
     /// Starts to send `output` as far as it fills whole parts, and leaves the rest.
     /// `memory` is released when they have been sent.
-    pub fn start_parts(&mut self, output: &mut Vec<u8>, memory: MemoryReservation) {
+    pub(crate) fn start_parts(&mut self, output: &mut Vec<u8>, memory: MemoryReservation) {
         let rest = output.split_off(output.len() / PART_BYTES * PART_BYTES);
         self.start(mem::replace(output, rest).into(), memory);
     }
 
     /// Waits for the parts that have been started.
-    pub async fn wait(&mut self) -> Result<()> {
+    pub(crate) async fn wait(&mut self) -> Result<()> {
         while let Some(sent) = self.sending.join_next().await {
             sent.map_err(upload_failed)??;
         }
@@ -45,7 +45,7 @@ impl Upload {
     }
 
     /// Sends the end of the file.
-    pub async fn complete(mut self, rest: Vec<u8>, memory: MemoryReservation) -> Result<()> {
+    pub(crate) async fn complete(mut self, rest: Vec<u8>, memory: MemoryReservation) -> Result<()> {
         self.start(rest.into(), memory);
         self.wait().await?;
         if let Some(upload) = &mut self.unfinished {
@@ -87,6 +87,6 @@ impl Drop for Upload {
 }
 
 /// The error for an upload whose task has panicked.
-pub fn upload_failed(error: JoinError) -> QueryError {
+pub(crate) fn upload_failed(error: JoinError) -> QueryError {
     ErrorKind::Internal.error(format!("an upload failed: {error}"))
 }

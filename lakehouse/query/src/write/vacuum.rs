@@ -69,7 +69,7 @@ pub(crate) async fn vacuum(target: &Target<'_>, with_orphans: bool) -> Result<Wr
 }
 
 /// The second half of `VACUUM`, which does not conflict with other writers.
-pub struct Cleanup {
+pub(crate) struct Cleanup {
     /// The table after the expiry.
     table: Arc<Table>,
     lists: Vec<List>,
@@ -78,7 +78,7 @@ pub struct Cleanup {
 
 impl Cleanup {
     /// Deletes the listed files. It deletes nothing unless every snapshot that remains could be read.
-    pub async fn delete_unused(self, query: &Query) -> Result<WriteResult> {
+    pub(crate) async fn delete_unused(self, query: &Query) -> Result<WriteResult> {
         let (Self { mut table, mut lists, unlisted }, mut deleted) = (self, Deleted::default());
         if let Some(files) = unlisted {
             delete_unlisted(query, &table, files, &mut deleted).await?;

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
+use super::traversal::Checkpoint;
 use super::*;
 use crate::vector::RowSet;
 

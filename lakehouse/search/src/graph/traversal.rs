@@ -11,7 +11,7 @@ use crate::vector::RowSet;
 const STEPS_PER_CHECKPOINT: usize = 4096;
 
 /// Is told how many bytes a traversal holds. An error stops the traversal.
-pub type Checkpoint<'a> = &'a dyn Fn(usize) -> Result<(), Box<dyn Error + Send + Sync>>;
+pub(crate) type Checkpoint<'a> = &'a dyn Fn(usize) -> Result<(), Box<dyn Error + Send + Sync>>;
 
 /// Which way edges are followed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

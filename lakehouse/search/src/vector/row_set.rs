@@ -21,7 +21,7 @@ impl RowSet {
     }
 
     /// The set with these bits.
-    pub fn from_words(words: Vec<u64>) -> RowSet {
+    pub(crate) fn from_words(words: Vec<u64>) -> RowSet {
         RowSet { words }
     }
 
@@ -53,13 +53,13 @@ impl RowSet {
     }
 
     /// Keeps only the rows that are also in `other`.
-    pub fn intersect(&mut self, other: &RowSet) {
+    pub(crate) fn intersect(&mut self, other: &RowSet) {
         self.words.truncate(other.words.len());
         self.words.iter_mut().zip(&other.words).for_each(|(word, other)| *word &= other);
     }
 
     /// Removes the rows that are in `other`.
-    pub fn subtract(&mut self, other: &RowSet) {
+    pub(crate) fn subtract(&mut self, other: &RowSet) {
         self.words.iter_mut().zip(&other.words).for_each(|(word, other)| *word &= !other);
     }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use nilas_base::MIB;
 
-use crate::disk::format::{AreaKind, FORMAT_VERSION, Unreadable};
+use crate::disk::format::{AreaKind, FORMAT_VERSION};
 
 const NO_SPACE_REMEDY: &str = "Free some space, lower the disk budgets, or choose another path.";
 
@@ -71,9 +71,6 @@ pub enum DeviceProblem {
     /// The device has an unknown kind of area, which may hold the only copy of some data.
     #[error("has an area of kind {0}, which this program does not support")]
     UnknownArea(u16),
-    /// The device has no readable superblock.
-    #[error("has no valid superblock: {0}")]
-    NoSuperblock(Unreadable),
     /// It has the ID of another of the node's devices.
     #[error("is a copy of the cache device {}", .0.display())]
     Duplicate(PathBuf),
@@ -131,9 +128,6 @@ impl DeviceError {
                 "Run the newer version that formatted it, or choose another device.".to_owned()
             }
             DeviceProblem::Duplicate(_) => "Wipe one of the two, or do not list it.".to_owned(),
-            DeviceProblem::NoSuperblock(_) => {
-                "Check that the path is the disk.path of a node.".to_owned()
-            }
         }
     }
 

@@ -87,7 +87,10 @@ pub(super) fn decide(
                 is_mended: has_bad_copy(&head),
             }),
         },
-        Err(why) if why.is_of_newer() => Err(refusal(why)),
+        Err(Unreadable::UnknownArea(kind)) => Err(DeviceProblem::UnknownArea(kind)),
+        Err(why @ Unreadable::Version(version)) if why.is_of_newer() => {
+            Err(DeviceProblem::Newer(version))
+        }
         Err(Unreadable::Foreign) if head.iter().all(|byte| *byte == 0) => fresh(Fresh::New),
         Err(Unreadable::Foreign) => Err(match kind {
             Kind::BlockDevice => DeviceProblem::Foreign,
@@ -133,21 +136,6 @@ fn kept_layout(
             plan.grow(found).filter(|_| !needs_larger_journal).ok_or(why)
         }
         Some(why) => Err(why),
-    }
-}
-
-/// Reads the superblock for inspection.
-pub(super) fn read(file: &File) -> Result<Superblock, DeviceProblem> {
-    let (head, _) = read_head(file)?;
-    decode(&head).map(|layout| layout.superblock).map_err(refusal)
-}
-
-/// The error for a superblock that cannot be used.
-fn refusal(why: Unreadable) -> DeviceProblem {
-    match why {
-        Unreadable::UnknownArea(kind) => DeviceProblem::UnknownArea(kind),
-        Unreadable::Version(version) if why.is_of_newer() => DeviceProblem::Newer(version),
-        why => DeviceProblem::NoSuperblock(why),
     }
 }
 

@@ -41,14 +41,6 @@ impl Target {
         }
     }
 
-    /// Like [`Target::find`], but `path` may also name the file itself.
-    pub(super) fn find_to_read(path: &Path) -> Result<Target, DeviceError> {
-        if file_type(path)?.is_file() {
-            return Ok(Target { path: path.to_owned(), kind: Kind::File });
-        }
-        Target::find(path)
-    }
-
     pub(super) fn error(&self, problem: DeviceProblem) -> DeviceError {
         DeviceError { path: self.path.clone(), problem }
     }

@@ -55,8 +55,8 @@ fn reopened(before: &DevicePlan, spoil: impl FnOnce(&fs::File), after: &DevicePl
     let second = open(after);
     let is_kept = second.content == Content::Kept;
     assert_eq!(second.superblock.device == id, is_kept, "a new layout has a new id");
-    let again = read_superblock(&after.path).expect("it was laid out").1;
-    assert_eq!(again, second.superblock);
+    let again = check_device_in_use(after).expect("it was laid out");
+    assert_eq!((&again.content, &again.superblock), (&Content::Kept, &second.superblock));
     second
 }
 
@@ -272,15 +272,17 @@ fn write_unknown_area(file: &fs::File, superblock: &Superblock) {
 #[test]
 fn an_unknown_area_is_refused_and_left_as_it_is() {
     let folder = folder();
-    let path = open(&plan(folder.path(), 1)).path;
-    let superblock = read_superblock(&path).expect("it was laid out").1;
+    let (path, superblock) = {
+        let device = open(&plan(folder.path(), 1));
+        (device.path, device.superblock)
+    };
     write_unknown_area(&plain(&path), &superblock);
     let before = fs::read(&path).expect("it is there");
     for plan in [plan(folder.path(), 1), plan(folder.path(), 2)] {
         assert!(matches!(refusal(&plan), DeviceProblem::UnknownArea(9)));
     }
     assert!(fs::read(&path).expect("it is there") == before);
-    let error = read_superblock(&path).expect_err("it has an area that cannot be shown");
+    let error = check_device(&plan(folder.path(), 1)).expect_err("it has an unknown area");
     assert!(
         error.to_string().ends_with("has an area of kind 9, which this program does not support")
     );
@@ -296,7 +298,7 @@ fn no_two_nodes_use_one_device() {
     assert!(matches!(refusal(&plan), DeviceProblem::InUse), "a shard still has it");
     let error = check_device(&plan).expect_err("it is in use");
     assert!(matches!(error.problem, DeviceProblem::InUse));
-    read_superblock(&plan.path).expect("tools look at it meanwhile");
+    check_device_in_use(&plan).expect("tools look at it meanwhile");
     drop(shards_file);
     open(&plan);
 }
@@ -411,23 +413,6 @@ fn a_block_device_ignores_the_filesystem_of_its_device_node() {
     let file = tempfile::tempfile_in("/dev/shm").expect("Linux has a filesystem in memory");
     assert_eq!(direct::of_filesystem(&file, Kind::BlockDevice), Access::Direct);
     assert!(!direct::of_filesystem(&file, Kind::File).is_direct());
-}
-
-#[test]
-fn only_a_device_is_shown_as_one() {
-    let folder = folder();
-    let error = read_superblock(folder.path()).expect_err("there is no file");
-    assert!(matches!(error.problem, DeviceProblem::Missing));
-    let path = folder.path().join("nilas.cache");
-    fs::write(&path, "text").expect("it can be written");
-    for path in [folder.path(), &path] {
-        let error = read_superblock(path).expect_err("it is no device");
-        assert!(
-            error
-                .to_string()
-                .ends_with("has no valid superblock: it is blank or not in the Nilas format")
-        );
-    }
 }
 
 /// A file that is treated as a block device: it has a fixed size, and may hold foreign data.

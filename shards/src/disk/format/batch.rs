@@ -13,7 +13,7 @@ const FIXED_BYTES: usize = 76;
 const LENGTH_BYTES: usize = 2;
 pub const ENTRY_BYTES_MAX: usize = 16 << 10;
 /// Limit for any area. Small areas have a lower one.
-pub const BATCH_PAGES_MAX: usize = 32;
+pub(crate) const BATCH_PAGES_MAX: usize = 32;
 
 /// The size of a batch with one entry of the maximum length. Every area must allow it.
 pub(super) const fn batch_bytes_min() -> usize {
@@ -22,7 +22,7 @@ pub(super) const fn batch_bytes_min() -> usize {
 
 /// The encoded entries of a batch: each is a length, followed by its bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Entries {
+pub(crate) struct Entries {
     bytes: Vec<u8>,
     count: u32,
 }
@@ -32,7 +32,7 @@ impl Entries {
     ///
     /// # Panics
     /// If the entry is longer than [`ENTRY_BYTES_MAX`].
-    pub fn push(&mut self, entry: &[u8], pages_max: u32) -> bool {
+    pub(crate) fn push(&mut self, entry: &[u8], pages_max: u32) -> bool {
         assert!(entry.len() <= ENTRY_BYTES_MAX, "an entry of {} bytes", entry.len());
         let bytes = self.bytes.len() + Entries::bytes_of(entry.len());
         if pages_of(FIXED_BYTES + bytes) > pages_max as usize {
@@ -45,16 +45,17 @@ impl Entries {
     }
 
     /// The encoded size of an entry.
-    pub const fn bytes_of(entry_bytes: usize) -> usize {
+    pub(crate) const fn bytes_of(entry_bytes: usize) -> usize {
         LENGTH_BYTES + entry_bytes
     }
 
     /// The encoded size of all entries.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    pub fn count(&self) -> u32 {
+    #[cfg(test)]
+    pub(crate) fn count(&self) -> u32 {
         self.count
     }
 }
@@ -80,7 +81,7 @@ impl Entries {
 /// The last page is padded with zeros. The identifying fields come first, at the same offsets as in
 /// a ledger, so that leftovers from another device can be distinguished from damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BatchHeader {
+pub(crate) struct BatchHeader {
     pub device: DeviceId,
     /// The area's number in the superblock's table.
     pub area: u16,
@@ -98,7 +99,7 @@ pub struct BatchHeader {
 
 /// A decoded and verified batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Batch<'a> {
+pub(crate) struct Batch<'a> {
     pub header: BatchHeader,
     pub checksum: u32,
     /// Length in pages.
@@ -108,7 +109,7 @@ pub struct Batch<'a> {
 
 impl BatchHeader {
     /// Returns the batch as whole pages, and its checksum.
-    pub fn encode(&self, entries: &Entries) -> (Vec<u8>, u32) {
+    pub(crate) fn encode(&self, entries: &Entries) -> (Vec<u8>, u32) {
         let mut bytes = vec![0; pages_of(FIXED_BYTES + entries.bytes()) * PAGE_BYTES];
         let mut fields = FieldWriter::new(&mut bytes);
         fields.bytes(&MAGIC).u16(FORMAT_VERSION).u16(self.area).u32(0);
@@ -125,7 +126,7 @@ impl BatchHeader {
 impl<'a> Batch<'a> {
     /// Whether a page starts like a batch of this device and format version. The checksum is not
     /// verified.
-    pub fn is_begun(page: &[u8], device: DeviceId) -> bool {
+    pub(crate) fn is_begun(page: &[u8], device: DeviceId) -> bool {
         is_begun(page, MAGIC, device)
     }
 
@@ -134,7 +135,7 @@ impl<'a> Batch<'a> {
     ///
     /// # Errors
     /// If the page does not start a batch.
-    pub fn pages_told_by(first_page: &[u8]) -> Result<u32, Unreadable> {
+    pub(crate) fn pages_told_by(first_page: &[u8]) -> Result<u32, Unreadable> {
         if first_page.len() < PAGE_BYTES || first_page[..MAGIC.len()] != MAGIC {
             return Err(Unreadable::Foreign);
         }
@@ -152,7 +153,7 @@ impl<'a> Batch<'a> {
     ///
     /// # Errors
     /// If there is no intact batch that was written for that position.
-    pub fn decode(
+    pub(crate) fn decode(
         bytes: &'a [u8],
         device: DeviceId,
         area: u16,
@@ -182,7 +183,7 @@ impl<'a> Batch<'a> {
         Ok(Batch { header, checksum, pages, entries })
     }
 
-    pub fn entries(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let mut rest = self.entries;
         std::iter::from_fn(move || {
             let (entry, behind) = split_entry(rest)?;

@@ -13,7 +13,7 @@ use crate::store::BlockId;
 
 /// Beyond this, a block's shortest record is dropped. It allows for the largest block in records of
 /// the maximum size, plus one piece that was filled separately. Reclaim merges pieces.
-pub const RECORDS_PER_BLOCK_MAX: usize = 20;
+pub(crate) const RECORDS_PER_BLOCK_MAX: usize = 20;
 /// Approximate memory for a block with one record: a key, a run, and the slack of a table that is
 /// two thirds full.
 const BLOCK_BYTES: u64 = 72;
@@ -91,7 +91,7 @@ impl Runs {
 }
 
 /// Records that an insertion removed from the index.
-pub type Superseded = ArrayVec<Run, RECORDS_PER_BLOCK_MAX>;
+pub(crate) type Superseded = ArrayVec<Run, RECORDS_PER_BLOCK_MAX>;
 
 /// The index of one area.
 #[derive(Clone, Debug, Default)]
@@ -144,7 +144,7 @@ impl DiskIndex {
     ///
     /// A record stays only if newer ones do not cover it. They may have been written because it was
     /// damaged, and it would otherwise return at every startup.
-    pub fn insert_found<A: Ord>(
+    pub(crate) fn insert_found<A: Ord>(
         &mut self,
         block: BlockId,
         run: Run,
@@ -187,13 +187,6 @@ impl DiskIndex {
             self.put(block, &kept);
         }
         was_known
-    }
-
-    /// Removes a block, and returns its records.
-    pub fn remove_block(&mut self, block: BlockId) -> Superseded {
-        let runs = self.runs(block).iter().copied().collect();
-        self.put(block, &[]);
-        runs
     }
 
     /// Frees the part of the table that removals have left unused.
@@ -247,7 +240,7 @@ impl DiskIndex {
     }
 
     /// The blocks with a record in a segment.
-    pub fn blocks_in(&self, segment: u32) -> impl Iterator<Item = BlockId> {
+    pub(crate) fn blocks_in(&self, segment: u32) -> impl Iterator<Item = BlockId> {
         let lies_there = move |run: &Run| run.place.segment == segment;
         let blocks = self.blocks.iter();
         blocks.filter(move |(_, runs)| runs.as_slice().iter().any(lies_there)).map(|(id, _)| *id)
@@ -443,7 +436,7 @@ mod tests {
         assert!(index.remove(block(0), run(1, 0, 2).place));
         assert!(!index.remove(block(0), run(1, 0, 2).place));
         assert_eq!(index.memory_bytes(), 2 * BLOCK_BYTES);
-        assert_eq!(index.remove_block(block(1)).as_slice(), [run(3, 4, 6)]);
+        assert!(index.remove(block(1), run(3, 4, 6).place));
         assert!(index.remove(block(0), run(2, 4, 6).place));
         assert!(index.is_empty());
         assert_eq!(index.memory_bytes(), 0);
@@ -453,7 +446,6 @@ mod tests {
     enum Step {
         Insert { block: u32, first: u32, pages: u32 },
         Remove { block: u32, which: prop::sample::Index },
-        RemoveBlock { block: u32 },
     }
 
     fn step() -> impl Strategy<Value = Step> {
@@ -462,7 +454,6 @@ mod tests {
                 .prop_map(|(block, first, pages)| Step::Insert { block, first, pages }),
             2 => (0..3_u32, any::<prop::sample::Index>())
                 .prop_map(|(block, which)| Step::Remove { block, which }),
-            1 => (0..3_u32).prop_map(|block| Step::RemoveBlock { block }),
         ]
     }
 
@@ -491,10 +482,6 @@ mod tests {
                             prop_assert!(index.remove(block(of), gone.place));
                             known.retain(|(_, run)| run.place != gone.place);
                         }
-                    }
-                    Step::RemoveBlock { block: of } => {
-                        index.remove_block(block(of));
-                        known.retain(|(it, _)| *it != block(of));
                     }
                 }
                 for of in 0..3 {

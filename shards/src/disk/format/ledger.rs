@@ -33,7 +33,7 @@ const CHECKSUM_PLACE: usize = 8;
 /// All fields are in the first 512 bytes, so a write cannot be torn. The checksum of the last batch
 /// covers all earlier ones, because each batch holds the checksum of its predecessor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ledger {
+pub(crate) struct Ledger {
     pub device: DeviceId,
     /// The area's number in the superblock's table.
     pub area: u16,
@@ -60,17 +60,17 @@ pub struct Ledger {
 impl Ledger {
     /// Whether a page starts like a ledger of this device and format version. The checksum is not
     /// verified.
-    pub fn is_begun(page: &[u8], device: DeviceId) -> bool {
+    pub(crate) fn is_begun(page: &[u8], device: DeviceId) -> bool {
         is_begun(page, MAGIC, device)
     }
 
     /// Orders the ledgers of an area. The greatest is the latest.
-    pub fn age(&self) -> (Generation, u64) {
+    pub(crate) fn age(&self) -> (Generation, u64) {
         (self.generation, self.sequence)
     }
 
     /// Encodes the copy for `page`.
-    pub fn encode(&self, page: u32) -> Vec<u8> {
+    pub(crate) fn encode(&self, page: u32) -> Vec<u8> {
         let mut bytes = vec![0; PAGE_BYTES];
         let mut fields = FieldWriter::new(&mut bytes);
         fields.bytes(&MAGIC).u16(FORMAT_VERSION).u16(self.area).u32(0);
@@ -86,7 +86,7 @@ impl Ledger {
     ///
     /// # Errors
     /// If there is no intact ledger that was written for that position.
-    pub fn decode(
+    pub(crate) fn decode(
         bytes: &[u8],
         device: DeviceId,
         area: u16,

@@ -27,7 +27,7 @@ const BATCH_SHARE: u32 = 8;
 /// previous one intact. Batches are contiguous, but wrap to the ring's first page when the rest of
 /// the ring is shorter than the longest batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogShape {
+pub(crate) struct LogShape {
     area_pages: u32,
 }
 
@@ -36,60 +36,60 @@ impl LogShape {
     ///
     /// # Panics
     /// If the area has fewer than 48 pages, or 2³¹ or more.
-    pub fn new(area_bytes: u64) -> LogShape {
+    pub(crate) fn new(area_bytes: u64) -> LogShape {
         let pages = area_bytes / PAGE_BYTES as u64;
         assert!((AREA_PAGES_MIN..1 << 31).contains(&pages), "an area of {area_bytes} bytes");
         LogShape { area_pages: pages as u32 }
     }
 
-    pub fn area_pages(self) -> u32 {
+    pub(crate) fn area_pages(self) -> u32 {
         self.area_pages
     }
 
     /// The pages of the two copies of the ledger with this sequence number.
-    pub fn ledger_pages(self, sequence: u64) -> [u32; 2] {
+    pub(crate) fn ledger_pages(self, sequence: u64) -> [u32; 2] {
         let which = (sequence % u64::from(LEDGERS)) as u32;
         [which, self.ring_end() + which]
     }
 
-    pub fn ring_start(self) -> u32 {
+    pub(crate) fn ring_start(self) -> u32 {
         LEDGERS
     }
 
     /// The page after the ring's last.
-    pub fn ring_end(self) -> u32 {
+    pub(crate) fn ring_end(self) -> u32 {
         self.area_pages - LEDGERS
     }
 
-    pub fn ring_pages(self) -> u32 {
+    pub(crate) fn ring_pages(self) -> u32 {
         self.ring_end() - self.ring_start()
     }
 
     /// One full pass over the ring, starting at `page`.
-    pub fn lap(self, page: u32) -> [Range<u32>; 2] {
+    pub(crate) fn lap(self, page: u32) -> [Range<u32>; 2] {
         [page..self.ring_end(), self.ring_start()..page]
     }
 
-    pub fn batch_pages_max(self) -> u32 {
+    pub(crate) fn batch_pages_max(self) -> u32 {
         let longest_entry = pages_of(super::batch::batch_bytes_min()) as u32;
         (self.ring_pages() / BATCH_SHARE).clamp(longest_entry, BATCH_PAGES_MAX as u32)
     }
 
     /// Whether a batch may begin at a page.
-    pub fn may_begin(self, page: u32) -> bool {
+    pub(crate) fn may_begin(self, page: u32) -> bool {
         page >= self.ring_start()
             && u64::from(page) + u64::from(self.batch_pages_max()) <= u64::from(self.ring_end())
     }
 
     /// The first page of the batch that follows a batch of `pages` pages at `page`, and its
     /// distance from `page` along the ring.
-    pub fn following(self, page: u32, pages: u32) -> (u32, u32) {
+    pub(crate) fn following(self, page: u32, pages: u32) -> (u32, u32) {
         let end = page + pages;
         if self.may_begin(end) { (end, pages) } else { (self.ring_start(), self.ring_end() - page) }
     }
 
     /// The forward distance between two pages of the ring. Equal pages are a full ring apart.
-    pub fn distance(self, from: u32, to: u32) -> u32 {
+    pub(crate) fn distance(self, from: u32, to: u32) -> u32 {
         if from < to { to - from } else { self.ring_pages() - (from - to) }
     }
 }

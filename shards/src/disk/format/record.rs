@@ -13,20 +13,19 @@ const FIXED_BYTES: usize = 66;
 /// The size of the largest block.
 const DATA_BYTES_MAX: usize = 8 << 20;
 /// A key has at most 1,024 bytes and a bucket 63. An ETag and an origin are short.
-pub const IDENTITY_BYTES_MAX: usize = 2048;
+pub(crate) const IDENTITY_BYTES_MAX: usize = 2048;
 pub(super) const HEADER_PAGES_MAX: usize = header_pages(IDENTITY_BYTES_MAX, DATA_BYTES_MAX);
-pub const RECORD_BYTES_MAX: usize = record_bytes(IDENTITY_BYTES_MAX, DATA_BYTES_MAX);
 
 /// Approximate allocator overhead of a header in memory.
 const ALLOCATIONS_BYTES: u64 = 96;
 
 /// The length of a record's header in pages.
-pub const fn header_pages(identity_bytes: usize, data_bytes: usize) -> usize {
+pub(crate) const fn header_pages(identity_bytes: usize, data_bytes: usize) -> usize {
     pages_of(FIXED_BYTES + 4 * pages_of(data_bytes) + identity_bytes)
 }
 
 /// Bytes of a whole record.
-pub const fn record_bytes(identity_bytes: usize, data_bytes: usize) -> usize {
+pub(crate) const fn record_bytes(identity_bytes: usize, data_bytes: usize) -> usize {
     (header_pages(identity_bytes, data_bytes) + pages_of(data_bytes)) * PAGE_BYTES
 }
 
@@ -79,7 +78,7 @@ impl RecordHeader {
     }
 
     /// Like [`RecordHeader::new`], for data in pieces. All but the last must be whole pages.
-    pub fn of_pieces(
+    pub(crate) fn of_pieces(
         seed: PageSeed,
         identity: &[u8],
         first_byte: u32,
@@ -120,7 +119,7 @@ impl RecordHeader {
 
     /// Encodes only the header, for `page` of its segment. `bytes` must be zeroed and hold all its
     /// pages.
-    pub fn encode_into(&self, page: u32, bytes: &mut [u8]) {
+    pub(crate) fn encode_into(&self, page: u32, bytes: &mut [u8]) {
         let header_pages = self.pages();
         let mut fields = FieldWriter::new(bytes);
         fields.bytes(&MAGIC).u16(FORMAT_VERSION).u16(header_pages as u16).u32(0);
@@ -149,7 +148,7 @@ impl RecordHeader {
     ///
     /// # Errors
     /// If the page does not start a header.
-    pub fn pages_told_by(first_page: &[u8]) -> Result<usize, Unreadable> {
+    pub(crate) fn pages_told_by(first_page: &[u8]) -> Result<usize, Unreadable> {
         if first_page.len() < PAGE_BYTES || first_page[..MAGIC.len()] != MAGIC {
             return Err(Unreadable::Foreign);
         }
@@ -216,7 +215,11 @@ impl RecordHeader {
     }
 
     /// Verifies consecutive data pages, starting at index `first`.
-    pub fn pages_are_right<'a>(&self, first: u32, pages: impl Iterator<Item = &'a [u8]>) -> bool {
+    pub(crate) fn pages_are_right<'a>(
+        &self,
+        first: u32,
+        pages: impl Iterator<Item = &'a [u8]>,
+    ) -> bool {
         if crate::mutation::DiskMutation::ChecksumUnread.is_planted() {
             return true;
         }
@@ -283,7 +286,7 @@ mod tests {
         let header = header(&identity, &data);
         assert_eq!(header.pages(), 3);
         let bytes = header.encode(PAGE, &data);
-        assert_eq!(bytes.len(), RECORD_BYTES_MAX);
+        assert_eq!(bytes.len(), record_bytes(IDENTITY_BYTES_MAX, DATA_BYTES_MAX));
         assert_eq!(RecordHeader::pages_told_by(&bytes[..PAGE_BYTES]), Ok(3));
         assert_eq!(decode(&bytes), Ok(header));
     }

@@ -36,7 +36,7 @@ pub enum ScanFault {
 
 impl ScanFault {
     /// Whether the space is merely unused in this generation: it is blank, or holds older data.
-    pub fn is_nothing(self) -> bool {
+    pub(crate) fn is_nothing(self) -> bool {
         let nothings = [Unreadable::Foreign, Unreadable::Misplaced];
         matches!(self, ScanFault::Wrong(why) if nothings.contains(&why))
     }
@@ -142,7 +142,7 @@ impl SegmentScan {
     /// Sizes the first read from the segment's end for a summary of `summary_bytes`, as seen in
     /// another segment of the area.
     #[must_use]
-    pub fn expecting(self, summary_bytes: usize) -> SegmentScan {
+    pub(crate) fn expecting(self, summary_bytes: usize) -> SegmentScan {
         let tail_bytes = self.tail_bytes.max(summary_bytes.min(PIECE_BYTES));
         SegmentScan { tail_bytes, ..self }
     }

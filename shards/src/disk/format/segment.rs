@@ -165,7 +165,7 @@ impl Summary {
     ///
     /// # Errors
     /// If the page does not end a summary.
-    pub fn bytes_told_by(last_page: &[u8], segment_bytes: u32) -> Result<usize, Unreadable> {
+    pub(crate) fn bytes_told_by(last_page: &[u8], segment_bytes: u32) -> Result<usize, Unreadable> {
         let foot = last_page.last_chunk::<FOOT_BYTES>().ok_or(Unreadable::Foreign)?;
         if foot[..SUMMARY_MAGIC.len()] != SUMMARY_MAGIC {
             return Err(Unreadable::Foreign);
@@ -187,7 +187,7 @@ impl Summary {
 
     /// The unverified generation in a summary's last page. It identifies an earlier generation's
     /// summary even if newer records have overwritten the rest of it.
-    pub fn life_told_by(last_page: &[u8]) -> Option<Generation> {
+    pub(crate) fn life_told_by(last_page: &[u8]) -> Option<Generation> {
         let foot = last_page.last_chunk::<FOOT_BYTES>()?;
         let is_summary = foot[..SUMMARY_MAGIC.len()] == SUMMARY_MAGIC;
         is_summary.then(|| Generation(FieldReader::new(&foot[FOOT_GENERATION_PLACE..]).u64()))

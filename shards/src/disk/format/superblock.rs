@@ -12,14 +12,14 @@ pub(super) const FIXED_BYTES: usize = 48;
 const AREA_BYTES: usize = 24;
 const COPY_BYTES: usize = 2 * PAGE_BYTES;
 /// Bytes before the first area: two copies, and room for what a later version may need.
-pub const HEAD_BYTES: u64 = 1 << 20;
+pub(crate) const HEAD_BYTES: u64 = 1 << 20;
 /// The offsets of the copies. They are far apart, so that one failed unit of the device cannot take
 /// both.
 const COPIES_AT: [u64; 2] = [0, HEAD_BYTES / 2];
 pub const AREAS_MAX: usize = (COPY_BYTES - FIXED_BYTES) / AREA_BYTES;
 /// Segment sizes are powers of two, from this to [`SEGMENT_BYTES_MAX`].
 pub const SEGMENT_BYTES_MIN: u32 = 1 << 20;
-pub const SEGMENT_BYTES_MAX: u32 = 1 << 30;
+pub(crate) const SEGMENT_BYTES_MAX: u32 = 1 << 30;
 
 /// What an area holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,19 +8,19 @@ use crate::store::BlockId;
 
 /// A policy with a single queue. A block moves to the newest end if it is the oldest but cannot be evicted, or if it is
 /// read and `READS_RENEW` is set.
-pub struct OneQueue<const READS_RENEW: bool> {
+pub(crate) struct OneQueue<const READS_RENEW: bool> {
     nodes: Nodes<()>,
     queue: Queue,
 }
 
 /// First in, first out.
-pub type Fifo = OneQueue<false>;
+pub(crate) type Fifo = OneQueue<false>;
 
 /// Least recently used.
-pub type Lru = OneQueue<true>;
+pub(crate) type Lru = OneQueue<true>;
 
 impl<const READS_RENEW: bool> OneQueue<READS_RENEW> {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { nodes: Nodes::new(), queue: Queue::new() }
     }
 

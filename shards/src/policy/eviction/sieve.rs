@@ -14,7 +14,7 @@ struct BlockState {
 }
 
 /// The SIEVE policy: one queue, and a hand that skips blocks that were read.
-pub struct Sieve {
+pub(crate) struct Sieve {
     nodes: Nodes<BlockState>,
     queue: Queue,
     /// The next block to examine. `None` means the oldest.
@@ -22,7 +22,7 @@ pub struct Sieve {
 }
 
 impl Sieve {
-    pub fn new() -> Sieve {
+    pub(crate) fn new() -> Sieve {
         Sieve { nodes: Nodes::new(), queue: Queue::new(), hand: None }
     }
 }

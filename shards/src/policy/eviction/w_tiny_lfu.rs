@@ -31,7 +31,7 @@ enum Part {
 const PARTS: usize = 4;
 
 /// The W-TinyLFU policy: an LRU window, and a segmented LRU with admission by frequency.
-pub struct WTinyLfu {
+pub(crate) struct WTinyLfu {
     nodes: Nodes<Part>,
     parts: [Queue; PARTS],
     sketch: Sketch,
@@ -40,7 +40,7 @@ pub struct WTinyLfu {
 }
 
 impl WTinyLfu {
-    pub fn new() -> WTinyLfu {
+    pub(crate) fn new() -> WTinyLfu {
         WTinyLfu {
             nodes: Nodes::new(),
             parts: std::array::from_fn(|_| Queue::new()),

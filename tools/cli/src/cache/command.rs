@@ -18,7 +18,7 @@ use crate::progress::Progress;
 
 /// What is to be shown of which device.
 #[derive(Args, Debug)]
-pub struct InspectArguments {
+pub(crate) struct InspectArguments {
     /// The cache directory, its nilas.cache file, the block device, write_back.path, or a Puffin file
     path: PathBuf,
     /// List the segments of the data and metadata areas
@@ -44,7 +44,7 @@ struct WantedBlock {
 
 /// What is to be done with a cache device.
 #[derive(Args, Debug)]
-pub struct CacheArguments {
+pub(crate) struct CacheArguments {
     #[command(subcommand)]
     task: Task,
 }

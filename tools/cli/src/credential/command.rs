@@ -19,7 +19,7 @@ const FILE_VARIABLES: [&str; 2] = ["NILAS_CREDENTIALS_FILE", "NILAS_AUTH_CREDENT
 
 /// What is to be done, and in which file.
 #[derive(Args, Debug)]
-pub struct CredentialArguments {
+pub(crate) struct CredentialArguments {
     /// The node's auth.credentials_file [env: NILAS_CREDENTIALS_FILE]
     #[arg(long, global = true)]
     file: Option<PathBuf>,
@@ -98,13 +98,20 @@ impl CredentialArguments {
     }
 
     /// The file that is named, by flag or by variable.
-    pub fn file(&self, variable: impl Fn(&str) -> Option<OsString>) -> Option<CredentialsFile> {
+    pub(crate) fn file(
+        &self,
+        variable: impl Fn(&str) -> Option<OsString>,
+    ) -> Option<CredentialsFile> {
         let named = || FILE_VARIABLES.iter().find_map(|name| variable(name)).map(PathBuf::from);
         self.file.clone().or_else(named).map(CredentialsFile::new)
     }
 
     /// Does it; gives the text to print.
-    pub fn carry_out(&self, file: &CredentialsFile, json: bool) -> Result<Changed<String>, String> {
+    pub(crate) fn carry_out(
+        &self,
+        file: &CredentialsFile,
+        json: bool,
+    ) -> Result<Changed<String>, String> {
         match &self.task {
             Task::Create(arguments) => {
                 let changed = file.create(&arguments.item()?)?;

@@ -10,7 +10,7 @@ const ITEMS: &str = "credentials";
 
 /// What a new credential is to be.
 #[derive(Clone, Debug, Default)]
-pub struct NewItem {
+pub(crate) struct NewItem {
     /// Its access key; a new one where none is named.
     pub access_key: Option<String>,
     /// What it may do.
@@ -31,7 +31,7 @@ pub struct NewItem {
 
 /// What is told of a credential.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Listed {
+pub(crate) struct Listed {
     /// Its access key.
     pub access_key: String,
     /// What it may do.

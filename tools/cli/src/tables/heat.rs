@@ -12,7 +12,7 @@ use crate::output::{Style, size_text};
 
 /// Of `nilas heat`.
 #[derive(Args)]
-pub struct HeatArguments {
+pub(crate) struct HeatArguments {
     /// Only this table, as catalog.namespace.table
     table: Option<String>,
     /// How many tables to show, and partitions and columns of each

@@ -15,7 +15,7 @@ const QUIET_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// What one request asked and what the origin answered.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Record {
+pub(crate) struct Record {
     /// The method.
     pub method: String,
     /// As sent, percent-encoded.
@@ -39,7 +39,7 @@ pub struct Record {
 }
 
 /// All records since the start, and the latency that is added.
-pub struct Ledger {
+pub(crate) struct Ledger {
     clock: Clock,
     start: Monotonic,
     records: Mutex<Vec<Record>>,
@@ -49,7 +49,7 @@ pub struct Ledger {
 
 impl Ledger {
     /// An empty ledger.
-    pub fn new(latency: Duration) -> Ledger {
+    pub(crate) fn new(latency: Duration) -> Ledger {
         let clock = Clock::system();
         Ledger {
             start: clock.now(),
@@ -61,12 +61,12 @@ impl Ledger {
     }
 
     /// Added before each request is passed on.
-    pub fn latency(&self) -> Duration {
+    pub(crate) fn latency(&self) -> Duration {
         Duration::from_millis(self.latency_ms.load(Ordering::Relaxed))
     }
 
     /// Changes the latency of requests that arrive from now on.
-    pub fn set_latency_ms(&self, latency_ms: u64) {
+    pub(crate) fn set_latency_ms(&self, latency_ms: u64) {
         self.latency_ms.store(latency_ms, Ordering::Relaxed);
     }
 
@@ -90,7 +90,7 @@ impl Ledger {
     }
 
     /// The records from place `from` on, once nothing is under way.
-    pub async fn since(&self, from: usize) -> Vec<Record> {
+    pub(crate) async fn since(&self, from: usize) -> Vec<Record> {
         let mut under_way = self.under_way.subscribe();
         let quiet = under_way.wait_for(|count| *count == 0);
         // A request that never ends is shown as it stands.

@@ -49,7 +49,7 @@ impl Head {
     }
 
     /// Whether the body comes in chunks.
-    pub fn is_chunked(&self) -> bool {
+    pub(crate) fn is_chunked(&self) -> bool {
         self.header("transfer-encoding") == Some("chunked")
     }
 
@@ -67,7 +67,7 @@ impl Head {
     }
 
     /// The range and the length that the Content-Range names.
-    pub fn content_range(&self) -> Option<(ByteRange, u64)> {
+    pub(crate) fn content_range(&self) -> Option<(ByteRange, u64)> {
         let (range, length) =
             self.header("content-range")?.strip_prefix("bytes ")?.split_once('/')?;
         let (first, last) = range.split_once('-')?;

@@ -24,7 +24,7 @@ const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What is due at some time.
-pub enum Step {
+pub(crate) enum Step {
     Fault,
     Heal {
         routes: Vec<Route>,
@@ -45,7 +45,7 @@ pub enum Step {
 }
 
 /// See the module.
-pub struct Faults<'a> {
+pub(crate) struct Faults<'a> {
     pub run: &'a mut Run,
     /// Draws a fault and begins it.
     begin: &'a dyn Fn(&mut Faults<'_>),
@@ -76,13 +76,13 @@ impl<'a> Faults<'a> {
     }
 
     /// Lets `play` begin all faults itself. It must also wait for their end.
-    pub fn direct<T>(run: &mut Run, play: impl FnOnce(&mut Faults<'_>) -> T) -> T {
+    pub(crate) fn direct<T>(run: &mut Run, play: impl FnOnce(&mut Faults<'_>) -> T) -> T {
         let now = run.scene.now();
         play(&mut Faults::new(run, now, &|_| {}))
     }
 
     /// Lets time pass until `end`, and then until the last fault is over.
-    pub fn inject(
+    pub(crate) fn inject(
         run: &mut Run,
         end: Monotonic,
         begin: &dyn Fn(&mut Faults<'_>),
@@ -103,7 +103,7 @@ impl<'a> Faults<'a> {
     }
 
     /// Lets time pass, in which the faults that have begun go on. Only for the function that begins a fault.
-    pub fn pass(&mut self, duration: Duration) -> Result<(), String> {
+    pub(crate) fn pass(&mut self, duration: Duration) -> Result<(), String> {
         let end = self.run.scene.now().after(duration);
         while let Some(due) = self.agenda.first_entry().filter(|next| next.key().0 <= end) {
             let ((at, _), step) = due.remove_entry();
@@ -113,12 +113,12 @@ impl<'a> Faults<'a> {
         self.run.pass(end.since(self.run.scene.now()))
     }
 
-    pub fn draw_up_to(&mut self, most: Duration) -> Duration {
+    pub(crate) fn draw_up_to(&mut self, most: Duration) -> Duration {
         Duration::from_micros(self.run.rng.below(most.as_micros() as u64))
     }
 
     /// A period that starts now.
-    pub fn draw_period(&mut self) -> (Duration, Period) {
+    pub(crate) fn draw_period(&mut self) -> (Duration, Period) {
         let most = Duration::from_millis(pick(&mut self.run.rng, &LENGTHS_MS_MAX));
         let length = self.draw_up_to(most);
         (length, self.period_of(length))
@@ -129,7 +129,7 @@ impl<'a> Faults<'a> {
         Period { start, end: start.after(length) }
     }
 
-    pub fn schedule(&mut self, delay: Duration, step: Step) {
+    pub(crate) fn schedule(&mut self, delay: Duration, step: Step) {
         self.steps += 1;
         self.agenda.insert((self.run.scene.now().after(delay), self.steps), step);
     }
@@ -188,7 +188,7 @@ impl<'a> Faults<'a> {
     }
 
     /// Begins a clean stop, in the order in which a server stops.
-    pub fn shut_down(&mut self, process: Rc<Process>) {
+    pub(crate) fn shut_down(&mut self, process: Rc<Process>) {
         if process.is_closed.replace(true) {
             return;
         }
@@ -220,21 +220,21 @@ impl<'a> Faults<'a> {
     }
 
     /// Postpones the next start of a machine until [`Faults::allow_start`].
-    pub fn keep_down(&mut self, machine: usize) {
+    pub(crate) fn keep_down(&mut self, machine: usize) {
         self.kept_down.push(machine);
     }
 
-    pub fn allow_start(&mut self, machine: usize) {
+    pub(crate) fn allow_start(&mut self, machine: usize) {
         let index = self.kept_down.iter().position(|it| *it == machine);
         self.kept_down.remove(index.expect("the machine is kept down"));
     }
 
     /// Whether all earlier faults have ended, and no node is yet to join. Only for the function that begins a fault.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.agenda.is_empty()
     }
 
-    pub fn begin_fault(&mut self) {
+    pub(crate) fn begin_fault(&mut self) {
         let scene = Rc::clone(&self.run.scene);
         let machine = self.run.rng.below(self.run.machines.len() as u64) as usize;
         let process = self.run.process_on(machine);
@@ -265,7 +265,7 @@ impl<'a> Faults<'a> {
         }
     }
 
-    pub fn pause(&mut self, process: Rc<Process>, length: Duration) {
+    pub(crate) fn pause(&mut self, process: Rc<Process>, length: Duration) {
         let period = self.period_of(length);
         self.run.scene.note(|| format!("{process} is paused for {length:?}"));
         process.host.set_paused(true);
@@ -277,7 +277,7 @@ impl<'a> Faults<'a> {
     }
 
     /// Cuts a machine off from one other or from all, or splits the cluster; in one direction or both.
-    pub fn partition(&mut self, machine: usize) {
+    pub(crate) fn partition(&mut self, machine: usize) {
         let (nodes, rng) = (self.run.machines.len(), &mut self.run.rng);
         let other = (machine + 1 + rng.below(nodes.max(2) as u64 - 1) as usize) % nodes;
         let (is_one_link, is_split) = (rng.chance(1, 2), rng.chance(1, 2));
@@ -295,7 +295,7 @@ impl<'a> Faults<'a> {
         self.cut(routes, length, resets);
     }
 
-    pub fn cut(&mut self, routes: Vec<Route>, length: Duration, resets: bool) {
+    pub(crate) fn cut(&mut self, routes: Vec<Route>, length: Duration, resets: bool) {
         let period = self.period_of(length);
         self.run.scene.note(|| format!("cut for {length:?}: {routes:?}"));
         self.run.scene.history.borrow_mut().timeline.disruptions.push(period);
@@ -307,7 +307,7 @@ impl<'a> Faults<'a> {
     }
 
     /// Whether no link is cut.
-    pub fn is_connected(&self) -> bool {
+    pub(crate) fn is_connected(&self) -> bool {
         self.cuts.values().all(|cuts| *cuts == 0)
     }
 
@@ -325,7 +325,7 @@ impl<'a> Faults<'a> {
     }
 
     /// Most nodes come back, and the last one always does.
-    pub fn stop(&mut self, process: &Process, end: End) {
+    pub(crate) fn stop(&mut self, process: &Process, end: End) {
         self.run.end_process(process, end);
         let scene = Rc::clone(&self.run.scene);
         let must_return = scene.scenario.nodes_always_return || scene.running.borrow().is_empty();

@@ -12,13 +12,13 @@ use crate::history::{VersionId, WriteId};
 use crate::key::{Key, KeyId, Nature};
 
 /// The keys that the nodes are configured to treat as immutable, beside a table's metadata.
-pub const IMMUTABLE_GLOB: &str = "lake/archive/**";
+pub(crate) const IMMUTABLE_GLOB: &str = "lake/archive/**";
 /// The object metadata that names the write, so that two writes of the same bytes differ.
-pub const WRITE_HEADER: &str = "x-amz-meta-write";
+pub(crate) const WRITE_HEADER: &str = "x-amz-meta-write";
 
 /// The bytes behind one ETag.
 #[derive(Clone, Copy, Debug)]
-pub struct Version {
+pub(crate) struct Version {
     pub length: u64,
     /// How often the origin has changed its bytes. Each byte is XORed with this number.
     pub generation: u8,
@@ -28,7 +28,7 @@ pub struct Version {
 
 /// A PUT or DELETE.
 #[derive(Clone, Debug)]
-pub struct Write {
+pub(crate) struct Write {
     pub key: KeyId,
     /// `None` for a delete.
     pub version: Option<VersionId>,
@@ -46,7 +46,7 @@ pub struct Write {
 
 /// A successful purge that every node with a cache took part in.
 #[derive(Clone, Debug)]
-pub struct Purged {
+pub(crate) struct Purged {
     pub scope: PurgeScope,
     pub period: Period,
     /// The generation of each version when it began.
@@ -55,7 +55,7 @@ pub struct Purged {
 
 /// What a run has seen so far.
 #[derive(Default)]
-pub struct History {
+pub(crate) struct History {
     pub keys: Vec<Key>,
     pub versions: Vec<Version>,
     pub writes: Vec<Write>,
@@ -71,7 +71,7 @@ pub struct History {
 
 impl History {
     /// Adds a few keys, most of which exist.
-    pub fn draw_keys(&mut self, scenario: &Scenario, rng: &mut Rng) {
+    pub(crate) fn draw_keys(&mut self, scenario: &Scenario, rng: &mut Rng) {
         let kinds = [
             ("plain/", Nature::Mutable),
             ("archive/", Nature::Immutable),
@@ -88,34 +88,34 @@ impl History {
         }
     }
 
-    pub fn violation(&mut self, what: &str) {
+    pub(crate) fn violation(&mut self, what: &str) {
         self.violations.push(what.to_owned());
     }
 
-    pub fn draw_version(&mut self, scenario: &Scenario, rng: &mut Rng) -> VersionId {
+    pub(crate) fn draw_version(&mut self, scenario: &Scenario, rng: &mut Rng) -> VersionId {
         let length = if rng.chance(1, 16) { 0 } else { rng.below(scenario.object_bytes_max) };
         self.versions.push(Version { length, generation: 0, is_rewritten: false });
         VersionId(self.versions.len() as u64 - 1)
     }
 
-    pub fn version(&mut self, version: VersionId) -> &mut Version {
+    pub(crate) fn version(&mut self, version: VersionId) -> &mut Version {
         &mut self.versions[version.0 as usize]
     }
 
     /// The length of a version.
-    pub fn length(&self, version: VersionId) -> u64 {
+    pub(crate) fn length(&self, version: VersionId) -> u64 {
         self.versions[version.0 as usize].length
     }
 
     /// A part of a version as the origin has it now.
-    pub fn bytes(&self, version: VersionId, range: ByteRange) -> Bytes {
+    pub(crate) fn bytes(&self, version: VersionId, range: ByteRange) -> Bytes {
         match self.versions[version.0 as usize].generation {
             0 => bytes_of(version, range),
             generation => bytes_of(version, range).iter().map(|byte| byte ^ generation).collect(),
         }
     }
 
-    pub fn begin_write(
+    pub(crate) fn begin_write(
         &mut self,
         key: KeyId,
         version: Option<VersionId>,
@@ -134,20 +134,20 @@ impl History {
         WriteId(self.writes.len() - 1)
     }
 
-    pub fn commit(&mut self, id: WriteId, now: Monotonic) {
+    pub(crate) fn commit(&mut self, id: WriteId, now: Monotonic) {
         let write = &mut self.writes[id.0];
         write.committed = now;
         self.commits[write.key.0].push(id);
     }
 
     /// Writes straight to the origin.
-    pub fn bypass(&mut self, key: KeyId, version: Option<VersionId>, now: Monotonic) {
+    pub(crate) fn bypass(&mut self, key: KeyId, version: Option<VersionId>, now: Monotonic) {
         let write = self.begin_write(key, version, None, now);
         self.commit(write, now);
     }
 
     /// The last write to a key that took effect, and the version that it left.
-    pub fn current(&self, key: KeyId) -> (WriteId, Option<VersionId>) {
+    pub(crate) fn current(&self, key: KeyId) -> (WriteId, Option<VersionId>) {
         let write = *self.commits[key.0].last().expect("every key has a first write");
         (write, self.writes[write.0].version)
     }

@@ -15,7 +15,7 @@ use crate::judge::range::{Wanted, wanted};
 use crate::key::{KeyId, Nature};
 
 /// How long after contact is restored a node may still miss a write.
-pub const CATCH_UP_TIME: Duration = Duration::from_secs(5);
+pub(crate) const CATCH_UP_TIME: Duration = Duration::from_secs(5);
 /// How long after its end a node is declared dead, and its last events are compared.
 const DEATH_TIME_MAX: Duration = Duration::from_secs(10);
 /// A mapping's lifetime starts when the response arrives, and a read may join a request that is already waiting.
@@ -25,7 +25,7 @@ const BREAKER_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A finished read.
 #[derive(Debug)]
-pub struct Read {
+pub(crate) struct Read {
     pub key: KeyId,
     pub range: Option<String>,
     pub node: ProcessId,
@@ -33,14 +33,14 @@ pub struct Read {
 }
 
 /// Judges the reads of one run.
-pub struct Judge<'a> {
+pub(crate) struct Judge<'a> {
     pub scenario: &'a Scenario,
     pub history: &'a History,
 }
 
 impl Judge<'_> {
     /// Says what is wrong with a response, if anything is.
-    pub fn check(&self, read: &Read, answer: &Answer) -> Result<(), String> {
+    pub(crate) fn check(&self, read: &Read, answer: &Answer) -> Result<(), String> {
         let range = read.range.as_deref();
         let is_empty = |version| wanted(range, self.history.length(version)) == Wanted::Nothing;
         // Without a version in the response, the latest state that explains it is the most favourable.

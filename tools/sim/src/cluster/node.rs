@@ -27,7 +27,7 @@ use crate::scenario::pick;
 use crate::watch::When;
 
 /// The default of `cluster.peer_timeout`.
-pub const PEER_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 const S3_PORT: u16 = 9000;
 const PEER_PORT: u16 = 9100;
 /// The seeds are the longest running nodes, as a DNS name would list a few.
@@ -38,10 +38,10 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 const DRIFT_MAX: u64 = 200;
 
 /// One direction between two addresses, with its latency.
-pub type Route = (IpAddr, IpAddr, Duration);
+pub(crate) type Route = (IpAddr, IpAddr, Duration);
 
 /// What outlives a process.
-pub struct Machine {
+pub(crate) struct Machine {
     ip: IpAddr,
     skew: ClockSkew,
     shape: NodeShape,
@@ -52,7 +52,7 @@ pub struct Machine {
 }
 
 /// One run of a node.
-pub struct Process {
+pub(crate) struct Process {
     pub id: ProcessId,
     pub machine: usize,
     pub host: SimulatedHost,
@@ -73,7 +73,7 @@ pub struct Process {
 
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub(crate) enum End {
     /// Its kernel closes its connections.
     Killed,
     /// Its peers hear nothing, and its cache device loses what was not synced.
@@ -81,25 +81,30 @@ pub enum End {
 }
 
 impl Process {
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.cluster.settings.name
     }
 
-    pub fn s3_address(&self) -> SocketAddr {
+    pub(crate) fn s3_address(&self) -> SocketAddr {
         SocketAddr::new(self.host.ip(), S3_PORT)
     }
 
     /// Whether another node's record is of this process, and not of an earlier one with its name.
-    pub fn is_member(&self, member: &MemberStatus) -> bool {
+    pub(crate) fn is_member(&self, member: &MemberStatus) -> bool {
         member.incarnation == self.incarnation
     }
 
-    pub fn has_ended(&self, scene: &Scene) -> bool {
+    pub(crate) fn has_ended(&self, scene: &Scene) -> bool {
         scene.history.borrow().timeline.ended_at(self.id) != NEVER
     }
 
     /// Sends one request on a connection of its own. A body that is shorter than announced is cut off.
-    pub async fn request(&self, scene: &Scene, ask: &Ask, body: Option<Bytes>) -> Option<Answer> {
+    pub(crate) async fn request(
+        &self,
+        scene: &Scene,
+        ask: &Ask,
+        body: Option<Bytes>,
+    ) -> Option<Answer> {
         let exchange = async {
             let connecting = Connection::open_to(&scene.reactor, self.s3_address());
             let connection = scene.reactor.timeout(CONNECT_TIME_MAX, connecting).await;
@@ -121,11 +126,11 @@ impl Process {
         answer
     }
 
-    pub fn has_device(&self) -> bool {
+    pub(crate) fn has_device(&self) -> bool {
         self.shape.device.is_some()
     }
 
-    pub fn check_memory(&self) -> Result<(), String> {
+    pub(crate) fn check_memory(&self) -> Result<(), String> {
         let NodeShape { budget, geometry, .. } = &self.shape;
         let mut shards = self.node.watches.iter();
         shards
@@ -134,7 +139,7 @@ impl Process {
     }
 
     /// No write, flight, lease or call is left. Tasks are not counted: idle peer connections have some.
-    pub fn check_idle(&self) -> Result<(), String> {
+    pub(crate) fn check_idle(&self) -> Result<(), String> {
         let open_writes = self.cluster.status().open_writes;
         let mut shards = self.node.watches.iter();
         let left = shards.find_map(|look| look(When::AtEnd).left_over(usize::MAX));
@@ -181,16 +186,16 @@ impl Run {
         }
     }
 
-    pub fn route(&self, from: usize, to: usize) -> Route {
+    pub(crate) fn route(&self, from: usize, to: usize) -> Route {
         (self.machines[from].ip, self.machines[to].ip, self.machines[from].latencies[to])
     }
 
     /// The process that runs on a machine.
-    pub fn process_on(&self, machine: usize) -> Option<Rc<Process>> {
+    pub(crate) fn process_on(&self, machine: usize) -> Option<Rc<Process>> {
         self.scene.running.borrow().iter().find(|process| process.machine == machine).cloned()
     }
 
-    pub fn start_process(&mut self, number: usize) {
+    pub(crate) fn start_process(&mut self, number: usize) {
         let (scene, machine) = (&self.scene, &mut self.machines[number]);
         let host = self.world.add_host(machine.ip, machine.skew);
         machine.shape.seed = self.rng.next_u64();
@@ -268,7 +273,7 @@ impl Run {
         true
     }
 
-    pub fn end_process(&self, process: &Process, end: End) {
+    pub(crate) fn end_process(&self, process: &Process, end: End) {
         let scene = &self.scene;
         scene.note(|| format!("{process} ends: {end:?}"));
         process.is_closed.set(true);
@@ -293,7 +298,7 @@ impl Run {
     }
 
     /// Gives every node the current seeds.
-    pub fn publish_seeds(&self) {
+    pub(crate) fn publish_seeds(&self) {
         let running = self.scene.running.borrow();
         let seeds = running.iter().take(SEEDS_MAX).map(|it| it.cluster.settings.advertise);
         let seeds: Vec<SocketAddr> = seeds.collect();

@@ -25,7 +25,7 @@ use crate::scenario::happens;
 const LATE_US_MAX: u64 = 1_500_000;
 
 /// See the module.
-pub struct Origin {
+pub(crate) struct Origin {
     scene: Rc<Scene>,
     rng: RefCell<Rng>,
 }
@@ -37,7 +37,7 @@ impl Backend for Origin {
 }
 
 impl Origin {
-    pub fn new(scene: &Rc<Scene>, rng: Rng) -> Origin {
+    pub(crate) fn new(scene: &Rc<Scene>, rng: Rng) -> Origin {
         Origin { scene: Rc::clone(scene), rng: RefCell::new(rng) }
     }
 

@@ -19,7 +19,7 @@ const LARGE_ONE_IN: u64 = 400;
 
 /// One run.
 #[derive(Clone, Debug)]
-pub struct Scenario {
+pub(crate) struct Scenario {
     /// Nodes, including those that join later.
     pub nodes: usize,
     /// Those that start at once.
@@ -69,7 +69,7 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    pub fn draw(rng: &mut Rng, size: Size) -> Scenario {
+    pub(crate) fn draw(rng: &mut Rng, size: Size) -> Scenario {
         let (small, is_large) = (2 + rng.below(4) as usize, rng.chance(1, LARGE_ONE_IN));
         let large = pick(rng, &[6, 8, 8, 12, 12, 16, 24, 32, MEMBERS_MAX as u64]) as usize;
         let nodes = match size {
@@ -120,17 +120,17 @@ impl Scenario {
     }
 
     /// The `cluster.zone` of a machine.
-    pub fn zone_of(&self, machine: usize) -> Option<String> {
+    pub(crate) fn zone_of(&self, machine: usize) -> Option<String> {
         machine.checked_rem(self.zones).map(|zone| format!("zone-{zone}"))
     }
 
     /// The start of the first burst after a time.
-    pub fn next_burst(&self, after: Monotonic) -> Monotonic {
+    pub(crate) fn next_burst(&self, after: Monotonic) -> Monotonic {
         Monotonic((after.0 + 1).next_multiple_of(self.burst_interval.as_nanos() as u64))
     }
 
     /// The shards, memory and cache device of one node.
-    pub fn draw_shape(&self, rng: &mut Rng) -> NodeShape {
+    pub(crate) fn draw_shape(&self, rng: &mut Rng) -> NodeShape {
         let drawn = crate::scenario::Scenario::draw(rng);
         let mut shape = NodeShape::of(&drawn, rng.next_u64());
         (shape.mutable_ttl, shape.hold) = (self.mutable_ttl, self.hold);

@@ -23,7 +23,7 @@ pub fn dead() -> DiskCondition {
 }
 
 /// The outages of one run.
-pub struct Outages {
+pub(crate) struct Outages {
     rng: Rng,
     victim: usize,
     /// The victim's faults while it is not dead; `None` once all faults are over.
@@ -33,22 +33,27 @@ pub struct Outages {
 
 impl Outages {
     /// Disks of the node.
-    pub const DISKS: u8 = 3;
+    pub(crate) const DISKS: u8 = 3;
 
     /// Draws the victim.
-    pub fn new(mut rng: Rng) -> Outages {
+    pub(crate) fn new(mut rng: Rng) -> Outages {
         let victim = rng.below(Outages::DISKS.into()) as usize;
         Outages { rng, victim, faults: None, next: Monotonic(0) }
     }
 
     /// Begins the faults, or ends them.
-    pub fn set(&mut self, world: &SimulatedWorld, device: &Device, faults: Option<DiskCondition>) {
+    pub(crate) fn set(
+        &mut self,
+        world: &SimulatedWorld,
+        device: &Device,
+        faults: Option<DiskCondition>,
+    ) {
         self.faults = faults;
         self.apply(world, device, faults.unwrap_or_default());
     }
 
     /// Kills or revives the victim if that is due.
-    pub fn step(&mut self, world: &SimulatedWorld, device: &Device) {
+    pub(crate) fn step(&mut self, world: &SimulatedWorld, device: &Device) {
         let now = world.clock().now();
         let Some(faults) = self.faults.filter(|_| now >= self.next) else { return };
         self.next = now.after(Duration::from_micros(self.rng.below(CHANGE_US_MAX)));
@@ -57,7 +62,7 @@ impl Outages {
     }
 
     /// Draws whether the next node starts without the victim.
-    pub fn before_start(&mut self, device: &mut Device) {
+    pub(crate) fn before_start(&mut self, device: &mut Device) {
         device.absent = self.rng.chance(1, 3).then_some(self.victim);
     }
 

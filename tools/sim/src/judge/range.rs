@@ -4,7 +4,7 @@ use nilas_base::ByteRange;
 
 /// What is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub(crate) enum Wanted {
     /// The object, with 200.
     Whole,
     /// A part of it, with 206.
@@ -14,7 +14,7 @@ pub enum Wanted {
 }
 
 /// What is due of an object of this length.
-pub fn wanted(range: Option<&str>, length: u64) -> Wanted {
+pub(crate) fn wanted(range: Option<&str>, length: u64) -> Wanted {
     let Some((first, last)) = range.and_then(ends) else { return Wanted::Whole };
     let (start, end) = match (first, last) {
         (Some(first), last) => (first, last.map_or(length, |last| length.min(last + 1))),
@@ -25,7 +25,7 @@ pub fn wanted(range: Option<&str>, length: u64) -> Wanted {
 }
 
 /// The bytes of a range that says where it begins.
-pub fn single(range: &str) -> Option<ByteRange> {
+pub(crate) fn single(range: &str) -> Option<ByteRange> {
     let (first, last) = ends(range)?;
     Some(ByteRange::new(first?, last.map_or(u64::MAX, |last| last + 1)))
 }

@@ -16,7 +16,7 @@ use super::Read;
 const ANSWERING: Duration = Duration::from_millis(50);
 
 /// Whether a read may see a version, and if not why.
-pub fn may_see(history: &History, read: &Read, version: VersionId) -> Result<(), String> {
+pub(crate) fn may_see(history: &History, read: &Read, version: VersionId) -> Result<(), String> {
     later_write_was_acknowledged(history, read, version)?;
     let demands: Vec<Demand> = demands(history, read);
     let mut proofs = history.told.iter().filter(|told| proves(told, read.key, version)).peekable();
@@ -37,7 +37,7 @@ pub fn may_see(history: &History, read: &Read, version: VersionId) -> Result<(),
 
 /// Whether every byte of a slice was asked for, or brought by a write, since the key was purged, if it
 /// was.
-pub fn bytes_are_new(
+pub(crate) fn bytes_are_new(
     history: &History,
     read: &Read,
     version: VersionId,

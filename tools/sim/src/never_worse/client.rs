@@ -51,7 +51,7 @@ pub(super) struct Pause {
 
 impl Get {
     /// An exact range that is read to its end.
-    pub fn exact(range: ByteRange) -> Get {
+    pub(crate) fn exact(range: ByteRange) -> Get {
         Get { range, spelling: Spelling::Closed, abort_after_bytes: None, pause: None }
     }
 
@@ -78,12 +78,12 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub fn new(scene: &Rc<Scene>) -> Client {
+    pub(crate) fn new(scene: &Rc<Scene>) -> Client {
         Client { scene: Rc::clone(scene), idle: None }
     }
 
     /// Returns the bytes that were read, and whether the request succeeded.
-    pub async fn get(&mut self, object: &Object, get: Get) -> (u64, Result<(), Failure>) {
+    pub(crate) async fn get(&mut self, object: &Object, get: Get) -> (u64, Result<(), Failure>) {
         let description = format!("GET {} of {} bytes, {get:?}", object.key, object.length);
         let pending = self.scene.judge.borrow_mut().begin(object.prefix, false, description);
         let mut read_bytes = 0;
@@ -154,24 +154,24 @@ impl Client {
         }
     }
 
-    pub async fn head(&mut self, object: &Object) {
+    pub(crate) async fn head(&mut self, object: &Object) {
         self.call(object.prefix, Ask::new("HEAD", path(object)), None).await;
     }
 
-    pub async fn list(&mut self, prefix: usize) {
+    pub(crate) async fn list(&mut self, prefix: usize) {
         let encoded = PREFIXES[prefix].replace('/', "%2F").replace('=', "%3D");
         let query = format!("list-type=2&prefix={encoded}");
         self.call(prefix, Ask { query, ..Ask::new("GET", format!("/{BUCKET}")) }, None).await;
     }
 
     /// Uploads an object in two halves, with a pause between them. Returns whether that succeeded.
-    pub async fn put(&mut self, object: &Object, pause: Duration) -> bool {
+    pub(crate) async fn put(&mut self, object: &Object, pause: Duration) -> bool {
         let request = Ask { body_bytes: object.length, ..Ask::new("PUT", path(object)) };
         self.call(object.prefix, request, Some((object, pause))).await
     }
 
     /// Returns whether the copy succeeded.
-    pub async fn copy(&mut self, source: &Object, target: &Object) -> bool {
+    pub(crate) async fn copy(&mut self, source: &Object, target: &Object) -> bool {
         let request = Ask::new("PUT", path(target)).header("x-amz-copy-source", path(source));
         self.call(target.prefix, request, None).await
     }

@@ -79,7 +79,7 @@ pub(super) struct Judge {
 }
 
 impl Judge {
-    pub fn new(scenario: &Scenario, clock: Clock, keeps_journal: bool) -> Judge {
+    pub(crate) fn new(scenario: &Scenario, clock: Clock, keeps_journal: bool) -> Judge {
         Judge {
             clock,
             block_bytes: scenario.block_bytes(),
@@ -99,7 +99,7 @@ impl Judge {
     }
 
     /// Makes up an object. Nobody reads it before the caller says so, and so it also serves as the target of a write.
-    pub fn new_object(&mut self, prefix: usize, length: u64) -> Object {
+    pub(crate) fn new_object(&mut self, prefix: usize, length: u64) -> Object {
         let number = self.objects.len() as u64 + 1;
         let is_table_root = PREFIXES[prefix].starts_with("db/") && !PREFIXES[prefix].contains('=');
         let folder = if is_table_root { "data/" } else { "" };
@@ -109,23 +109,23 @@ impl Judge {
         object
     }
 
-    pub fn object(&self, key: &str) -> Option<Object> {
+    pub(crate) fn object(&self, key: &str) -> Option<Object> {
         self.objects.get(key).map(|(object, _)| object.clone())
     }
 
     /// The origin has refused a request, and will refuse all others of the prefix for `duration`.
-    pub fn refused(&mut self, prefix: usize, duration: Duration) {
+    pub(crate) fn refused(&mut self, prefix: usize, duration: Duration) {
         self.refused_at[prefix] = Some(self.clock.now().after(duration));
     }
 
     /// The origin has sent bytes.
-    pub fn fetched(&mut self, object: &Object, bytes: u64) {
+    pub(crate) fn fetched(&mut self, object: &Object, bytes: u64) {
         self.balance(object).fetched_bytes += bytes;
         self.coverage.fetched_bytes += bytes;
     }
 
     /// A GET has ended, in whatever way, after its client had read `read_bytes` of the body.
-    pub fn taken(&mut self, object: &Object, get: Get, read_bytes: u64) {
+    pub(crate) fn taken(&mut self, object: &Object, get: Get, read_bytes: u64) {
         let Get { range, spelling, .. } = get;
         // The client's kernel acknowledges up to a window more than the client reads.
         let mut taken_bytes = read_bytes + self.window_bytes;
@@ -150,7 +150,7 @@ impl Judge {
     }
 
     /// The first check, once the node is quiet.
-    pub fn check_fetched_bytes(&mut self) {
+    pub(crate) fn check_fetched_bytes(&mut self) {
         let mut total = Balance::default();
         for (key, (_, balance)) in std::mem::take(&mut self.objects) {
             self.check_balance(&key, &balance, balance.gets * self.head_start_bytes);
@@ -176,14 +176,14 @@ impl Judge {
         self.coverage.bound_used_percent = self.coverage.bound_used_percent.max(percent);
     }
 
-    pub fn begin(&mut self, prefix: usize, is_write: bool, description: String) -> Pending {
+    pub(crate) fn begin(&mut self, prefix: usize, is_write: bool, description: String) -> Pending {
         self.note(|| format!("> {description}"));
         self.coverage.requests += 1;
         Pending { description, prefix, is_write, began: self.clock.now() }
     }
 
     /// The second check.
-    pub fn end(&mut self, request: Pending, result: Result<(), Failure>) {
+    pub(crate) fn end(&mut self, request: Pending, result: Result<(), Failure>) {
         let Pending { description, prefix, is_write, began } = request;
         self.note(|| format!("< {description}: {result:?}"));
         let is_throttled =
@@ -207,12 +207,12 @@ impl Judge {
         }
     }
 
-    pub fn violation(&mut self, violation: String) {
+    pub(crate) fn violation(&mut self, violation: String) {
         self.note(|| format!("VIOLATION: {violation}"));
         self.violations.push(violation);
     }
 
-    pub fn note(&mut self, line: impl FnOnce() -> String) {
+    pub(crate) fn note(&mut self, line: impl FnOnce() -> String) {
         if let Some(journal) = &mut self.journal {
             let time = Duration::from_nanos(self.clock.now().0).as_secs_f64();
             journal.push(format!("{time:10.4} {}", line()));

@@ -56,7 +56,7 @@ pub(super) struct Throttle {
 }
 
 impl Scenario {
-    pub fn draw(rng: &mut Rng, seed: u64, devices: DeviceShare) -> Scenario {
+    pub(crate) fn draw(rng: &mut Rng, seed: u64, devices: DeviceShare) -> Scenario {
         let shape = draw_shape(rng, seed, devices);
         let block_bytes = shape.geometry.block_bytes;
         let window_bytes = pick(rng, &[block_bytes / 4, block_bytes / 2, 2 * block_bytes]) as usize;
@@ -82,7 +82,7 @@ impl Scenario {
         }
     }
 
-    pub fn configure(&self, config: &mut Config) {
+    pub(crate) fn configure(&self, config: &mut Config) {
         config.origin.in_flight_requests_max = self.origin_requests_max;
         config.cache.prefetch = self.prefetches;
         config.origin.hedge = self.hedges;
@@ -90,17 +90,17 @@ impl Scenario {
         config.limits.send_stall_max = self.send_stall_max;
     }
 
-    pub fn block_bytes(&self) -> u64 {
+    pub(crate) fn block_bytes(&self) -> u64 {
         self.shape.geometry.block_bytes
     }
 
     /// The shortest pause for which the node may disconnect a client.
-    pub fn pause_limit(&self) -> Duration {
+    pub(crate) fn pause_limit(&self) -> Duration {
         self.send_idle_timeout.min(self.send_stall_max)
     }
 
     /// The data that fits in memory or on the device, whichever is more.
-    pub fn cache_bytes(&self) -> u64 {
+    pub(crate) fn cache_bytes(&self) -> u64 {
         let NodeShape { shards, budget, device, .. } = self.shape;
         let device_bytes = device.map_or(0, |it| it.data_segments * u64::from(it.segment_bytes));
         u64::from(shards) * budget.data_bytes.max(device_bytes)

@@ -179,14 +179,14 @@ impl SimulatedOrigin {
 
 impl SimulatedOrigin {
     /// The node has ended: nobody waits for what it asked.
-    pub fn node_ends(&self) {
+    pub(crate) fn node_ends(&self) {
         *self.overlap.borrow_mut() = Overlap::default();
     }
 }
 
 impl SimulatedOrigin {
     /// What is purged is asked for anew, whatever is under way.
-    pub fn disturb_purged(&self, purge: &Purge) {
+    pub(crate) fn disturb_purged(&self, purge: &Purge) {
         let keys: Vec<KeyId> = {
             let history = self.history.borrow();
             let keys = history.keys.iter().enumerate();

@@ -61,7 +61,7 @@ pub struct RestartWeather {
 
 impl DeviceWeather {
     /// Whether what was written and acknowledged may be gone, or not be readable.
-    pub fn may_lose(&self) -> bool {
+    pub(crate) fn may_lose(&self) -> bool {
         let of = &self.condition;
         let ways = [
             of.read_error_one_in,
@@ -81,7 +81,7 @@ impl DeviceWeather {
 impl Scenario {
     /// The same run with a cache device, if it is to have one.
     #[must_use]
-    pub fn with_device(mut self, seed: u64, share: DeviceShare) -> Scenario {
+    pub(crate) fn with_device(mut self, seed: u64, share: DeviceShare) -> Scenario {
         // Not of the seed itself, which everything else is drawn from.
         let mut rng = Rng::from_seed(Rng::from_seed(!seed).next_u64());
         let is_drawn = rng.chance(1, 2);

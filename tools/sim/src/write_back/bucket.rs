@@ -15,11 +15,11 @@ use nilas_net::query;
 use super::xml;
 use crate::judge::range::{Wanted, wanted};
 
-pub use listing::entry_of;
-pub use multipart::{PART_BYTES_MIN, multipart_etag};
+pub(crate) use listing::entry_of;
+pub(crate) use multipart::{PART_BYTES_MIN, multipart_etag};
 
 /// A request whose body has arrived.
-pub struct Request {
+pub(crate) struct Request {
     pub method: Method,
     pub key: Option<String>,
     pub query: String,
@@ -28,7 +28,7 @@ pub struct Request {
 }
 
 /// A response, with the body that a GET would have.
-pub struct Response {
+pub(crate) struct Response {
     pub status: u16,
     pub headers: HeaderMap,
     pub body: Bytes,
@@ -36,7 +36,7 @@ pub struct Response {
 
 /// One stored object.
 #[derive(Clone)]
-pub struct Object {
+pub(crate) struct Object {
     pub bytes: Bytes,
     pub etag: String,
     /// Its content type and user metadata.
@@ -45,7 +45,7 @@ pub struct Object {
 
 /// See the module.
 #[derive(Default)]
-pub struct Bucket {
+pub(crate) struct Bucket {
     pub objects: BTreeMap<String, Object>,
     pub uploads: BTreeMap<String, multipart::Upload>,
     upload_count: u64,
@@ -53,20 +53,20 @@ pub struct Bucket {
     pub changed: Vec<String>,
 }
 
-pub fn md5(bytes: &[u8]) -> Checksum {
+pub(crate) fn md5(bytes: &[u8]) -> Checksum {
     checksum(Algorithm::Md5, bytes)
 }
 
-pub fn etag_of(bytes: &[u8]) -> String {
+pub(crate) fn etag_of(bytes: &[u8]) -> String {
     format!("\"{}\"", md5(bytes).hex())
 }
 
-pub fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+pub(crate) fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
 impl Request {
-    pub fn parameter(&self, name: &str) -> Option<String> {
+    pub(crate) fn parameter(&self, name: &str) -> Option<String> {
         Some(query::find(&self.query, name)?.decoded().ok()?.into_owned())
     }
 
@@ -94,11 +94,11 @@ impl Response {
             .with("content-type", "application/xml")
     }
 
-    pub fn error(status: u16, code: &str) -> Response {
+    pub(crate) fn error(status: u16, code: &str) -> Response {
         Response::xml(status, "Error", &xml::element("Code", code))
     }
 
-    pub fn with(mut self, name: &'static str, value: &str) -> Response {
+    pub(crate) fn with(mut self, name: &'static str, value: &str) -> Response {
         self.headers.insert(name, HeaderValue::from_str(value).expect("plain text"));
         self
     }
@@ -106,7 +106,7 @@ impl Response {
 
 impl Bucket {
     /// Carries out a request at one moment.
-    pub fn apply(&mut self, request: &Request) -> Response {
+    pub(crate) fn apply(&mut self, request: &Request) -> Response {
         if request.header("content-md5").is_some_and(|it| it != md5(&request.body).base64()) {
             return Response::error(400, "BadDigest");
         }

@@ -34,7 +34,7 @@ const WRITE_TRIES_MAX: usize = 5;
 const WRITE_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// One session.
-pub struct Client {
+pub(crate) struct Client {
     pub model: Rc<Model>,
     pub rng: Rng,
     /// The only node that it uses, if it has one.
@@ -42,7 +42,7 @@ pub struct Client {
 }
 
 /// Starts sessions until `end`.
-pub async fn work(model: Rc<Model>, mut rng: Rng, end: Monotonic) {
+pub(crate) async fn work(model: Rc<Model>, mut rng: Rng, end: Monotonic) {
     let (scene, sessions) = (&model.scene, Rc::new(Cell::new(0)));
     while scene.now() < end {
         for _ in 0..scene.scenario.clients.min(SESSIONS_MAX - sessions.get()) {
@@ -59,18 +59,18 @@ pub async fn work(model: Rc<Model>, mut rng: Rng, end: Monotonic) {
 }
 
 impl Client {
-    pub fn new(model: &Rc<Model>, rng: Rng) -> Client {
+    pub(crate) fn new(model: &Rc<Model>, rng: Rng) -> Client {
         Client { model: Rc::clone(model), rng, node: None }
     }
 
     /// Makes it use only one node.
-    pub fn through(self, node: ProcessId) -> Client {
+    pub(crate) fn through(self, node: ProcessId) -> Client {
         Client { node: Some(node), ..self }
     }
 
     /// Follows a takeover: writes through the new owner, while requests of the old one may still be on their way, and
     /// then reads through every node, since one may not know of the takeover yet.
-    pub async fn chase(mut self, owner: ProcessId) {
+    pub(crate) async fn chase(mut self, owner: ProcessId) {
         let (model, struck) = (Rc::clone(&self.model), self.model.struck_key.get());
         let mutable = model.scenario.mutable_keys;
         let is_struck = struck < mutable && self.rng.chance(3, 4);
@@ -94,7 +94,12 @@ impl Client {
     }
 
     /// Writes a key through one node, and after a failure something else through any node. Reads it at `read_at`.
-    pub async fn write_with_retries(mut self, key: usize, first: ProcessId, read_at: Monotonic) {
+    pub(crate) async fn write_with_retries(
+        mut self,
+        key: usize,
+        first: ProcessId,
+        read_at: Monotonic,
+    ) {
         let reactor = self.model.scene.reactor.clone();
         self.node = Some(first);
         for _ in 0..WRITE_TRIES_MAX {
@@ -132,7 +137,7 @@ impl Client {
     }
 
     /// Reads every key and lists the bucket. A read that fails is repeated until it succeeds.
-    pub async fn read_everything(mut self) {
+    pub(crate) async fn read_everything(mut self) {
         let keys = self.model.history.borrow().keys.len();
         for key in 0..keys {
             while !self.read_whole(key).await {

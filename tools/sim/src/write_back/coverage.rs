@@ -6,7 +6,8 @@ use std::fmt;
 
 use nilas_write_back::WriteBack;
 
-pub use fleet::{FleetCount, FleetCoverage};
+pub(crate) use fleet::FleetCount;
+pub use fleet::FleetCoverage;
 
 /// What is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,12 +4,12 @@
 //! runs `accept-loss` where nothing is lost. Some faults wait for the moment at which they do most harm. Some seeds
 //! also have the faults of a `fleet`.
 
-pub mod fleet;
-pub mod focus;
+pub(crate) mod fleet;
+pub(crate) mod focus;
 mod link;
 mod loss;
-pub mod operator;
-pub mod postgres;
+pub(crate) mod operator;
+pub(crate) mod postgres;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -33,7 +33,7 @@ const RESTART_TIME: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Draws a fault and begins it.
-pub fn begin(faults: &mut Faults<'_>, stores: &Rc<Stores>) {
+pub(crate) fn begin(faults: &mut Faults<'_>, stores: &Rc<Stores>) {
     if let Some(focus) = stores.model.scenario.focus {
         return focus.begin(faults, stores);
     }

@@ -13,12 +13,12 @@ use crate::cluster::timeline::{NEVER, Period};
 
 /// Headers that reach the origin only with a relayed request: one of every request, and one that names its writes.
 /// Nodes relay all requests with unknown `x-` headers, so these have no such prefix.
-pub const CLIENT_MARK: &str = "sim-client";
-pub const WRITES_MARK: &str = "sim-writes";
+pub(crate) const CLIENT_MARK: &str = "sim-client";
+pub(crate) const WRITES_MARK: &str = "sim-writes";
 
 /// What a key is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub(crate) enum Role {
     Mutable,
     /// An immutable data file, written once.
     Data,
@@ -29,7 +29,7 @@ pub enum Role {
 }
 
 /// One key.
-pub struct Key {
+pub(crate) struct Key {
     pub name: String,
     pub role: Role,
     pub reads: Vec<Operation>,
@@ -43,7 +43,7 @@ pub struct Key {
 
 /// The bytes of an object, and how they are uploaded.
 #[derive(Clone)]
-pub struct Content {
+pub(crate) struct Content {
     pub bytes: Bytes,
     /// Empty for a single PUT.
     pub parts: Vec<Bytes>,
@@ -51,7 +51,7 @@ pub struct Content {
 }
 
 impl Content {
-    pub fn new(bytes: Bytes, parts: Vec<Bytes>) -> Content {
+    pub(crate) fn new(bytes: Bytes, parts: Vec<Bytes>) -> Content {
         let etag = if parts.is_empty() { etag_of(&bytes) } else { multipart_etag(&parts) };
         Content { bytes, parts, etag }
     }
@@ -59,7 +59,7 @@ impl Content {
 
 /// What a client knows of its write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// It was refused, spoiled on purpose, or not completed, so it must never be seen.
     Void,
     Unknown,
@@ -67,7 +67,7 @@ pub enum Outcome {
 }
 
 /// A PUT, a multipart upload, or the deletion of one key.
-pub struct Write {
+pub(crate) struct Write {
     pub key: usize,
     /// `None` for a delete.
     pub content: Option<Content>,
@@ -100,7 +100,7 @@ impl Write {
 }
 
 /// A request at the origin.
-pub struct Arrival {
+pub(crate) struct Arrival {
     pub at: Monotonic,
     /// Whether it is a client's request, and not one that a node made.
     pub is_relayed: bool,
@@ -109,14 +109,14 @@ pub struct Arrival {
 }
 
 /// The writes that headers name. DeleteObjects has one for each key.
-pub fn write_ids(headers: &HeaderMap) -> Vec<usize> {
+pub(crate) fn write_ids(headers: &HeaderMap) -> Vec<usize> {
     let ids = header(headers, WRITE_HEADER).or(header(headers, WRITES_MARK)).unwrap_or_default();
     ids.split(',').filter_map(|id| id.parse().ok()).collect()
 }
 
 /// See the module.
 #[derive(Default)]
-pub struct History {
+pub(crate) struct History {
     pub keys: Vec<Key>,
     pub writes: Vec<Write>,
     etags: Vec<String>,
@@ -129,7 +129,7 @@ pub struct History {
 }
 
 impl History {
-    pub fn add_key(&mut self, name: String, role: Role) {
+    pub(crate) fn add_key(&mut self, name: String, role: Role) {
         let (reads, origin_floor, origin_write) = (Vec::new(), Monotonic(0), None);
         self.keys.push(Key {
             name,
@@ -141,11 +141,11 @@ impl History {
         });
     }
 
-    pub fn key_named(&self, name: &str) -> Option<usize> {
+    pub(crate) fn key_named(&self, name: &str) -> Option<usize> {
         self.keys.iter().position(|key| key.name == name)
     }
 
-    pub fn add_write(&mut self, key: usize, content: Option<Content>) -> usize {
+    pub(crate) fn add_write(&mut self, key: usize, content: Option<Content>) -> usize {
         content.iter().for_each(|content| _ = self.etag_number(&content.etag));
         self.writes.push(Write {
             key,
@@ -162,11 +162,11 @@ impl History {
         self.writes.len() - 1
     }
 
-    pub fn writes_to(&self, key: usize) -> impl DoubleEndedIterator<Item = (usize, &Write)> {
+    pub(crate) fn writes_to(&self, key: usize) -> impl DoubleEndedIterator<Item = (usize, &Write)> {
         self.writes.iter().enumerate().filter(move |(_, write)| write.key == key)
     }
 
-    pub fn etag_number(&mut self, etag: &str) -> usize {
+    pub(crate) fn etag_number(&mut self, etag: &str) -> usize {
         self.etags.iter().position(|known| known == etag).unwrap_or_else(|| {
             self.etags.push(etag.to_owned());
             self.etags.len() - 1
@@ -174,7 +174,7 @@ impl History {
     }
 
     /// The first ETag that is seen of an upload decides whether it has become a PUT. All later ones must be the same.
-    pub fn note_etag(&mut self, key: usize, etag: &str) {
+    pub(crate) fn note_etag(&mut self, key: usize, etag: &str) {
         let undecided = self.writes.iter_mut().find(|it| it.key == key && it.may_become_put);
         let Some(write) = undecided else { return };
         write.may_become_put = false;
@@ -184,17 +184,17 @@ impl History {
         }
     }
 
-    pub fn add_read(&mut self, key: usize, period: Period, test: Test) {
+    pub(crate) fn add_read(&mut self, key: usize, period: Period, test: Test) {
         self.keys[key].reads.push(read(period, test));
     }
 
     /// The content of a write to a key.
-    pub fn content(&self, key: usize, write: usize) -> Option<&Content> {
+    pub(crate) fn content(&self, key: usize, write: usize) -> Option<&Content> {
         self.writes.get(write).filter(|write| write.key == key)?.content.as_ref()
     }
 
     /// Called once a request has arrived with its whole body.
-    pub fn note_arrival(&mut self, arrival: &Arrival, now: Monotonic) {
+    pub(crate) fn note_arrival(&mut self, arrival: &Arrival, now: Monotonic) {
         if let (false, [write]) = (arrival.is_relayed, &arrival.writes[..]) {
             self.writes[*write].uploaded = self.writes[*write].uploaded.min(now);
         }
@@ -204,7 +204,7 @@ impl History {
     }
 
     /// Checks that the origin may now hold `object` under this name.
-    pub fn note_effect(
+    pub(crate) fn note_effect(
         &mut self,
         name: &str,
         object: Option<&Object>,
@@ -296,7 +296,7 @@ impl History {
 
     /// A relayed write must not take effect after a written-back version that started when it was over for its client.
     /// One from before the policy was active is unknown to the owners, and may land as late as on S3.
-    pub fn check_late_relays(&self) -> Result<(), String> {
+    pub(crate) fn check_late_relays(&self) -> Result<(), String> {
         for (id, late) in self.writes.iter().enumerate().filter(|(_, it)| it.relayed != NEVER) {
             if self.activations.iter().any(|at| (late.period.start..=late.relayed).contains(at)) {
                 continue;
@@ -314,7 +314,7 @@ impl History {
     }
 
     /// Each key is linearizable, and each listed prefix had a key.
-    pub fn check_linearizable(&self) -> Result<(), String> {
+    pub(crate) fn check_linearizable(&self) -> Result<(), String> {
         for (key, Key { name, .. }) in self.keys.iter().enumerate() {
             linearizability::check(&self.operations(key))
                 .map_err(|why| format!("{name} is not linearizable (times in ns): {why:?}"))?;

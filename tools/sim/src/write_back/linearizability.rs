@@ -6,20 +6,20 @@
 use nilas_base::HashSet;
 
 /// The end of an operation whose outcome is unknown.
-pub const OPEN: u64 = u64::MAX;
+pub(crate) const OPEN: u64 = u64::MAX;
 /// A search that visits more states is given up.
 const STATES_MAX: usize = 2_000_000;
 
 /// One version of an object. Several writes may have the same ETag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Version {
+pub(crate) struct Version {
     pub write: usize,
     pub etag: usize,
 }
 
 /// What a response shows, or a condition demands, of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Test {
+pub(crate) enum Test {
     Any,
     Absent,
     Present,
@@ -30,7 +30,7 @@ pub enum Test {
 }
 
 impl Test {
-    pub fn accepts(self, value: Option<Version>) -> bool {
+    pub(crate) fn accepts(self, value: Option<Version>) -> bool {
         match self {
             Test::Any => true,
             Test::Absent => value.is_none(),
@@ -44,7 +44,7 @@ impl Test {
 
 /// What an operation does once its test has passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub(crate) enum Effect {
     Read,
     /// `None` deletes.
     Set(Option<Version>),
@@ -52,7 +52,7 @@ pub enum Effect {
 
 /// One operation. Two whose times touch are concurrent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Operation {
+pub(crate) struct Operation {
     pub start: u64,
     pub end: u64,
     /// Of a write whose outcome is unknown, when its client had the error. [`OPEN`] lets it take effect at any time.
@@ -63,14 +63,14 @@ pub struct Operation {
 
 /// Why a history is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rejection {
+pub(crate) enum Rejection {
     /// No order gets past this operation.
     Unexplained(Operation),
     TooManyStates,
 }
 
 /// Checks the history of a key that is absent at first.
-pub fn check(operations: &[Operation]) -> Result<(), Rejection> {
+pub(crate) fn check(operations: &[Operation]) -> Result<(), Rejection> {
     let mut operations = operations.to_vec();
     operations.sort_by_key(|it| it.start);
     let first = State { is_placed: vec![false; operations.len()], value: None };

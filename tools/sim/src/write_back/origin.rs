@@ -38,14 +38,14 @@ enum Fate {
 }
 
 /// See the module.
-pub struct Origin {
+pub(crate) struct Origin {
     pub model: Rc<Model>,
     pub rng: RefCell<Rng>,
 }
 
 impl Origin {
     /// Serves the requests of one node.
-    pub async fn serve(self: Rc<Self>, sender: ProcessId, mut queue: OriginQueue) {
+    pub(crate) async fn serve(self: Rc<Self>, sender: ProcessId, mut queue: OriginQueue) {
         let scene = &self.model.scene;
         while let Some((request, replier)) = queue.next().await {
             let cut_off = self.model.cut_off_from_origin.borrow().get(&sender.0).copied();

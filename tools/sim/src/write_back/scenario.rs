@@ -15,10 +15,10 @@ use crate::cluster::{self, Size};
 use crate::key::BUCKET;
 use crate::scenario::pick;
 
-pub const CHUNK_BYTES: u64 = 1024;
-pub const INLINE_BYTES_MAX: u64 = 300;
+pub(crate) const CHUNK_BYTES: u64 = 1024;
+pub(crate) const INLINE_BYTES_MAX: u64 = 300;
 /// From this length on, a data file goes to the origin while its PUT is staged.
-pub const LARGE_PUT_BYTES: u64 = 40 * CHUNK_BYTES;
+pub(crate) const LARGE_PUT_BYTES: u64 = 40 * CHUNK_BYTES;
 /// How long a run lasts that switches the policy: enough for a drain, an activation and work after both.
 const SWITCHING_TIME: Duration = Duration::from_secs(32);
 
@@ -29,14 +29,14 @@ pub fn is_fleet_seed(seed: u64) -> bool {
 }
 
 /// The number of nodes. Some fleets are large enough for two nodes in a zone.
-pub fn draw_nodes(seed: u64, rng: &mut Rng, usual: &[u64]) -> usize {
+pub(crate) fn draw_nodes(seed: u64, rng: &mut Rng, usual: &[u64]) -> usize {
     let is_large = is_fleet_seed(seed) && rng.chance(1, 4);
     pick(rng, if is_large { &[4, 5, 6, 6] } else { usual }) as usize
 }
 
 /// One run.
 #[derive(Clone, Debug)]
-pub struct Scenario {
+pub(crate) struct Scenario {
     pub cluster: cluster::scenario::Scenario,
     pub tolerate: u8,
     pub geometry: Option<Geometry>,
@@ -74,7 +74,7 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    pub fn draw(seed: u64, rng: &mut Rng) -> Scenario {
+    pub(crate) fn draw(seed: u64, rng: &mut Rng) -> Scenario {
         let nodes = draw_nodes(seed, rng, &[1, 2, 2, 2, 2, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 6]);
         let mut scenario = Scenario::draw_for(rng, nodes).with_fleet(seed, rng);
         let cluster = &mut scenario.cluster;
@@ -100,7 +100,7 @@ impl Scenario {
         scenario
     }
 
-    pub fn draw_for(rng: &mut Rng, nodes: usize) -> Scenario {
+    pub(crate) fn draw_for(rng: &mut Rng, nodes: usize) -> Scenario {
         let works_during_drain = rng.chance(1, 4);
         let (mut cluster, has_room) =
             (draw_cluster(rng, nodes, works_during_drain), rng.chance(5, 6));
@@ -138,7 +138,7 @@ impl Scenario {
     }
 
     /// Makes it a fleet, often in zones, if the seed is one for that.
-    pub fn with_fleet(mut self, seed: u64, rng: &mut Rng) -> Scenario {
+    pub(crate) fn with_fleet(mut self, seed: u64, rng: &mut Rng) -> Scenario {
         self.is_fleet = is_fleet_seed(seed);
         if self.is_fleet && self.cluster.nodes > 1 {
             self.cluster.zones = self.cluster.nodes.min(pick(rng, &[0, 0, 2, 3, 3, 3]) as usize);
@@ -146,27 +146,27 @@ impl Scenario {
         self
     }
 
-    pub fn has_faults(&self) -> bool {
+    pub(crate) fn has_faults(&self) -> bool {
         self.cluster.fault_interval_max.is_some() || self.cluster.lost_one_in.is_some()
     }
 
     /// How many stores may be lost or damaged until the redundancy is complete again. A named log tolerates one.
-    pub fn losses_max(&self) -> usize {
+    pub(crate) fn losses_max(&self) -> usize {
         let has_named_logs = self.block.is_some() || self.wal.is_some();
         usize::from(if has_named_logs { self.tolerate.min(1) } else { self.tolerate })
     }
 
     /// How far the date of a signature may be from the origin's clock.
-    pub fn signing_window(&self) -> Duration {
+    pub(crate) fn signing_window(&self) -> Duration {
         self.cluster.hold / 4
     }
 
     /// How long after its arrival a request may take effect.
-    pub fn effect_delay_max(&self) -> Duration {
+    pub(crate) fn effect_delay_max(&self) -> Duration {
         self.cluster.hold * 5 / 8
     }
 
-    pub fn settings(&self) -> Settings {
+    pub(crate) fn settings(&self) -> Settings {
         let server = Settings::new(BUCKET, LAYOUT_KEY);
         // Under faults, the delay is what lets a node that is cut off learn of a new policy in time.
         let activation_delay =

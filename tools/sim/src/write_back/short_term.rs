@@ -20,14 +20,14 @@ struct ShortTerm {
 
 /// The short terms and the losses of one run.
 #[derive(Default)]
-pub struct ShortTerms {
+pub(crate) struct ShortTerms {
     terms: Vec<ShortTerm>,
     /// When each store was lost or damaged.
     losses: Vec<(StoreId, Monotonic)>,
 }
 
 impl ShortTerms {
-    pub fn note_layout(&mut self, layout: &Layout, keys: &[Key], now: Monotonic) {
+    pub(crate) fn note_layout(&mut self, layout: &Layout, keys: &[Key], now: Monotonic) {
         for short in self.terms.iter_mut().filter(|it| it.period.end == NEVER) {
             if layout.active(short.stream).is_none_or(|active| active.term != short.term) {
                 short.period.end = now;
@@ -51,17 +51,17 @@ impl ShortTerms {
         }
     }
 
-    pub fn note_loss(&mut self, store: StoreId, now: Monotonic) {
+    pub(crate) fn note_loss(&mut self, store: StoreId, now: Monotonic) {
         self.losses.push((store, now));
     }
 
     /// Whether a store is a replica in a short term now.
-    pub fn has_store(&self, store: StoreId) -> bool {
+    pub(crate) fn has_store(&self, store: StoreId) -> bool {
         self.terms.iter().any(|it| it.period.end == NEVER && it.stores.contains(&store))
     }
 
     /// For each short term of a key's partition that lost a store, the period since the last full term.
-    pub fn lost(&self, key: usize) -> impl Iterator<Item = Period> {
+    pub(crate) fn lost(&self, key: usize) -> impl Iterator<Item = Period> {
         let has_loss = |term: &&ShortTerm| {
             self.losses
                 .iter()

@@ -26,8 +26,8 @@ use crate::cluster::timeline::ProcessId;
 use crate::node::NodeShape;
 use crate::scenario::pick;
 use absence::Absence;
-pub use damage::Damage;
-pub use stop::{STOP_TIMEOUT, StopPlan};
+pub(crate) use damage::Damage;
+pub(crate) use stop::{STOP_TIMEOUT, StopPlan};
 
 const BATCH_BYTES: u64 = 32 << 10;
 /// The length of a lane's ring in batches, with room for a whole run and without.
@@ -51,7 +51,7 @@ struct Store {
 }
 
 /// The stores by machine, and the origin.
-pub struct Stores {
+pub(crate) struct Stores {
     pub model: Rc<Model>,
     /// The machine that starts without write-back.
     pub unconfigured: Cell<Option<usize>>,
@@ -115,7 +115,7 @@ impl Backend for Stores {
 }
 
 impl Stores {
-    pub fn new(world: &SimulatedWorld, model: &Rc<Model>, rng: &mut Rng) -> Stores {
+    pub(crate) fn new(world: &SimulatedWorld, model: &Rc<Model>, rng: &mut Rng) -> Stores {
         let stores =
             (0..model.scene.scenario.nodes).map(|it| format(world, model, it, rng)).collect();
         let mut fork = || RefCell::new(Rng::from_seed(rng.next_u64()));
@@ -131,7 +131,7 @@ impl Stores {
     }
 
     /// Gives a stopped machine a new store.
-    pub fn wipe(&self, world: &SimulatedWorld, machine: usize) {
+    pub(crate) fn wipe(&self, world: &SimulatedWorld, machine: usize) {
         self.model.scene.note(|| format!("node-{machine} is wiped"));
         self.note_absence(self.id(machine));
         self.stores.borrow_mut()[machine] =
@@ -139,7 +139,7 @@ impl Stores {
     }
 
     /// Fails all syncs from now on, or else all writes for lack of space.
-    pub fn fail(&self, world: &SimulatedWorld, machine: usize, fails_syncs: bool) {
+    pub(crate) fn fail(&self, world: &SimulatedWorld, machine: usize, fails_syncs: bool) {
         self.model.scene.note(|| format!("the disk of node-{machine} fails"));
         let store = &mut self.stores.borrow_mut()[machine];
         let condition = DiskCondition {
@@ -151,22 +151,22 @@ impl Stores {
         store.is_failing = true;
     }
 
-    pub fn repair(&self, world: &SimulatedWorld, machine: usize) {
+    pub(crate) fn repair(&self, world: &SimulatedWorld, machine: usize) {
         let store = &mut self.stores.borrow_mut()[machine];
         world.set_disk(&store.file, self.model.scenario.disk);
         store.is_failing = false;
     }
 
-    pub fn is_failing(&self, machine: usize) -> bool {
+    pub(crate) fn is_failing(&self, machine: usize) -> bool {
         self.stores.borrow()[machine].is_failing
     }
 
-    pub fn id(&self, machine: usize) -> StoreId {
+    pub(crate) fn id(&self, machine: usize) -> StoreId {
         self.stores.borrow()[machine].superblock.store
     }
 
     /// Damages a machine's store. Returns in how many places.
-    pub fn damage(&self, world: &SimulatedWorld, machine: usize, damage: Damage) -> usize {
+    pub(crate) fn damage(&self, world: &SimulatedWorld, machine: usize, damage: Damage) -> usize {
         let store = &mut self.stores.borrow_mut()[machine];
         let places = damage.apply(world, &store.file, store.superblock, &mut self.rng.borrow_mut());
         self.model.scene.note(|| format!("node-{machine} is damaged: {damage:?} at {places:?}"));
@@ -175,17 +175,17 @@ impl Stores {
     }
 
     /// Whether a store may have lost data that its node does not know of. Only replacing it rules that out.
-    pub fn has_hidden_loss(&self) -> bool {
+    pub(crate) fn has_hidden_loss(&self) -> bool {
         self.stores.borrow().iter().any(|store| store.is_failing || store.is_damaged)
     }
 
     /// How many stores were lost or damaged since [`Stores::forget_losses`].
-    pub fn losses(&self) -> usize {
+    pub(crate) fn losses(&self) -> usize {
         self.lost.borrow().len()
     }
 
     /// Counts a machine's store as lost. Returns false if the promise does not cover that, or the store is unused.
-    pub fn count_loss(&self, machine: usize) -> bool {
+    pub(crate) fn count_loss(&self, machine: usize) -> bool {
         if self.lost.borrow().contains(&self.id(machine)) {
             return true;
         }
@@ -199,20 +199,20 @@ impl Stores {
     }
 
     /// Counts a machine's store as lost, even beyond the tolerance.
-    pub fn add_loss(&self, machine: usize) {
+    pub(crate) fn add_loss(&self, machine: usize) {
         let id = self.id(machine);
         self.lost.borrow_mut().push(id);
         self.model.history.borrow_mut().short_terms.note_loss(id, self.model.scene.now());
     }
 
     /// Called when the redundancy is complete again.
-    pub fn forget_losses(&self) {
+    pub(crate) fn forget_losses(&self) {
         self.model.scene.note(|| "the redundancy is complete again".to_owned());
         self.lost.borrow_mut().clear();
     }
 
     /// Whether a status knows every open store, and shows nothing to repair.
-    pub fn is_healthy(&self, status: &Status) -> bool {
+    pub(crate) fn is_healthy(&self, status: &Status) -> bool {
         let is_known = |store: &Store| {
             let id = Some(store.superblock.store.to_string());
             status.stores.iter().any(|it| it.store == id && it.state == "ok")
@@ -261,12 +261,12 @@ fn format(world: &SimulatedWorld, model: &Model, machine: usize, rng: &mut Rng) 
     }
 }
 
-pub fn check_ready(process: &Process) -> Result<(), String> {
+pub(crate) fn check_ready(process: &Process) -> Result<(), String> {
     process.write_back.as_ref().and_then(WriteBack::unready_reason).map_or(Ok(()), Err)
 }
 
 /// At the end of a run, every store that was made to fail has been replaced, and nothing is left in any.
-pub fn check_empty(process: &Process) -> Result<(), String> {
+pub(crate) fn check_empty(process: &Process) -> Result<(), String> {
     let metrics = process.write_back.as_ref().map(WriteBack::metrics).unwrap_or_default();
     match metrics.store_used_bytes {
         _ if metrics.is_store_failed => Err("its store has failed".to_owned()),

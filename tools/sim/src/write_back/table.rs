@@ -17,14 +17,14 @@ const STATUS_ADDED: usize = 1;
 const SYNC_MARKER: [u8; 16] = [7; 16];
 
 /// The keys of one append.
-pub struct Append {
+pub(crate) struct Append {
     pub data_files: [usize; 2],
     /// The manifest and then the list, each with its content.
     pub metadata: [(usize, Bytes); 2],
 }
 
 /// Adds the table's keys. Its data files are outside its folder, so only its manifests lead to them.
-pub fn add_appends(history: &mut History) -> Vec<Append> {
+pub(crate) fn add_appends(history: &mut History) -> Vec<Append> {
     (0..APPENDS).map(|number| add_append(history, number)).collect()
 }
 

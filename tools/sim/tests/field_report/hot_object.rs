@@ -20,7 +20,7 @@ const SHARDS: u16 = 3;
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// A node with one connection to each shard.
-pub struct Node {
+pub(crate) struct Node {
     pub stage: Stage,
     pub connections: Vec<Connection>,
 }
@@ -31,7 +31,7 @@ impl Node {
         Node::of_shape(&NodeShape { shards: SHARDS, ..shape }, lengths)
     }
 
-    pub fn of_shape(shape: &NodeShape, lengths: &[u64]) -> Node {
+    pub(crate) fn of_shape(shape: &NodeShape, lengths: &[u64]) -> Node {
         let names: Vec<String> = (0..lengths.len()).map(|key| format!("plain/{key}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let stage = Stage::new(shape, keys(&names), FAIR);
@@ -61,18 +61,18 @@ impl Node {
         }
     }
 
-    pub fn calls(&self) -> u64 {
+    pub(crate) fn calls(&self) -> u64 {
         self.stage.node.metrics.total(|shard| shard.exchange_calls.get())
     }
 
     /// Of the mappings and of the data stores.
-    pub fn used_bytes(&self) -> (u64, u64) {
+    pub(crate) fn used_bytes(&self) -> (u64, u64) {
         let sights = self.stage.node.watches.iter().map(|look| look(When::AtEnd));
         sights.fold((0, 0), |sum, it| (sum.0 + it.mapping_bytes, sum.1 + it.data.held_bytes))
     }
 }
 
-pub fn read(stage: &Stage, connection: &mut Connection, key: usize, ask: Ask) -> Answer {
+pub(crate) fn read(stage: &Stage, connection: &mut Connection, key: usize, ask: Ask) -> Answer {
     let read = stage.read_on(connection, (key, ask), Pace::FAST, Leniency::NONE);
     let answer = stage.world.block_on(read).expect("a response");
     stage.assert_right();

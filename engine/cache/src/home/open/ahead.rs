@@ -118,7 +118,7 @@ fn place(version: [u8; 16], offset: u64) -> usize {
 }
 
 /// Records a range request, and starts any read-ahead that it triggers.
-pub fn note(
+pub(crate) fn note(
     shard: &Rc<Shard>,
     mapping: &Arc<Mapping>,
     want: &OpenWant,

@@ -211,7 +211,7 @@ pub(super) fn is_foreign(shard: &Shard, signer: &Signer) -> bool {
 
 /// Whether the entry's bucket was invalidated, or its key purged by prefix or more widely, since it was fetched.
 /// Nothing of a void entry may be used, not even its ETag.
-pub fn is_void(shard: &Shard, entry: &Entry) -> bool {
+pub(crate) fn is_void(shard: &Shard, entry: &Entry) -> bool {
     let name = entry.mapping.name.as_ref().as_ref();
     let generation = shard.home.epochs.borrow().bucket_generation(name.bucket);
     entry.bucket_generation != generation

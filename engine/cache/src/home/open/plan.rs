@@ -17,11 +17,11 @@ use crate::source::{Condition, Question};
 
 /// The most bytes that the first response may bring into the cache. Readers fetch the rest of a longer object through
 /// fills.
-pub const FIRST_BODY_BYTES_MAX: u64 = 8 << 20;
+pub(crate) const FIRST_BODY_BYTES_MAX: u64 = 8 << 20;
 
 /// One request to the sources.
 #[derive(Debug)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// Whether the request is a HEAD.
     head: bool,
     range: Option<SingleRange>,
@@ -38,7 +38,12 @@ pub struct Plan {
 
 impl Plan {
     /// The request for a client's read. `known` is the cached mapping, which is stale or partial.
-    pub fn new(shard: &Shard, name: &ObjectName, want: OpenWant, known: Option<&Mapping>) -> Plan {
+    pub(crate) fn new(
+        shard: &Shard,
+        name: &ObjectName,
+        want: OpenWant,
+        known: Option<&Mapping>,
+    ) -> Plan {
         let class = class_of(&name.key);
         let facts_only = !want.body || known.is_some_and(|known| needs_only_headers(known, &want));
         let range_is_ours = !facts_only && requests_first_part(want, class, known);
@@ -72,7 +77,7 @@ impl Plan {
     }
 
     /// A HEAD for an object whose bytes the node already has. Its response is not forwarded to any reader.
-    pub fn of_facts(name: &ObjectName) -> Plan {
+    pub(crate) fn of_facts(name: &ObjectName) -> Plan {
         Plan {
             head: true,
             range: None,
@@ -108,7 +113,7 @@ impl Plan {
     }
 
     /// Builds the request.
-    pub fn question<'a>(
+    pub(crate) fn question<'a>(
         &'a self,
         subject: Subject<'a>,
         signer: &'a Signer,
@@ -140,7 +145,7 @@ impl Plan {
     }
 
     /// The plan for a retry without the range, if the node added the range itself and the origin responded with 416.
-    pub fn without_range(mut self, status: u16) -> Option<Plan> {
+    pub(crate) fn without_range(mut self, status: u16) -> Option<Plan> {
         if !self.range_is_ours || status != 416 {
             return None;
         }
@@ -159,7 +164,7 @@ fn requests_first_part(want: OpenWant, class: StoreClass, known: Option<&Mapping
 }
 
 /// The store of a key's class.
-pub fn class_of(key: &str) -> StoreClass {
+pub(crate) fn class_of(key: &str) -> StoreClass {
     match name_class(key) {
         NameClass::Metadata => StoreClass::Metadata,
         NameClass::DataFile | NameClass::Plain => StoreClass::Data,

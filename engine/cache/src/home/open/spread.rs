@@ -18,7 +18,7 @@ use crate::shard::Shard;
 
 /// Offers the body, which contains `range` of the object, to the owners of its blocks. Returns when all have decided,
 /// so that later reads find the fills in progress. `uses` is [`BlockWant::uses`].
-pub async fn spread(
+pub(crate) async fn spread(
     shard: &Rc<Shard>,
     mapping: &Arc<Mapping>,
     signer: &Signer,

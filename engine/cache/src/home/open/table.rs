@@ -25,7 +25,7 @@ use queue::RootQueue;
 
 /// One shard's pending checks.
 #[derive(Default)]
-pub struct RootChecks {
+pub(crate) struct RootChecks {
     queue: RefCell<RootQueue>,
     queued: Notify,
     /// Held during a listing. Shards that ask about the same root meanwhile find the result when their turn comes.
@@ -35,14 +35,14 @@ pub struct RootChecks {
 }
 
 impl RootChecks {
-    pub fn new(permits: Arc<TablePermits>) -> RootChecks {
+    pub(crate) fn new(permits: Arc<TablePermits>) -> RootChecks {
         RootChecks { permits, ..RootChecks::default() }
     }
 }
 
 /// Queues a check of the innermost unchecked root above an object. If the queue is full, the object's next
 /// revalidation tries again.
-pub fn check_soon(shard: &Rc<Shard>, name: &Arc<ObjectName>) {
+pub(crate) fn check_soon(shard: &Rc<Shard>, name: &Arc<ObjectName>) {
     let judge = shard.home.judge.borrow();
     let object = name.as_ref().as_ref();
     if shard.settings.listing_shards == 0 || judge.mutability(object) != Mutability::Undecided {
@@ -59,7 +59,7 @@ pub fn check_soon(shard: &Rc<Shard>, name: &Arc<ObjectName>) {
 }
 
 /// Checks the queued roots one after another, for as long as the shard runs.
-pub async fn check_roots(shard: Rc<Shard>) {
+pub(crate) async fn check_roots(shard: Rc<Shard>) {
     let RootChecks { queue, queued, .. } = &shard.home.root_checks;
     loop {
         let Some(root) = queue.borrow().first() else {
@@ -90,7 +90,7 @@ async fn check(shard: &Shard, root: NameRef<'_>) {
 }
 
 /// Handles [`Call::DecideRoot`]. Lists the root's `metadata/` folder unless the result is already known.
-pub fn serve_decide(shard: &Rc<Shard>, delivered: Delivered<Call>) {
+pub(crate) fn serve_decide(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let deciding = Rc::clone(shard);
     shard.spawn(async move {
         if let Call::DecideRoot(name) = &*delivered {
@@ -110,7 +110,7 @@ pub fn serve_decide(shard: &Rc<Shard>, delivered: Delivered<Call>) {
 }
 
 /// Sends a new result for a root to every shard, unless there has been a purge after `since`.
-pub async fn tell(shard: &Rc<Shard>, root: NameRef<'_>, is_table: bool, since: Heard) {
+pub(crate) async fn tell(shard: &Rc<Shard>, root: NameRef<'_>, is_table: bool, since: Heard) {
     let NameRef { bucket, key: root } = root;
     if shard.home.purges.borrow().heard() > since {
         return;

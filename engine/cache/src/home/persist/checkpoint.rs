@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_micros(200);
 const LIVE_DIVISOR: u64 = 4;
 
 /// Runs a checkpoint whenever one is due, until the shard stops or the journal fails.
-pub async fn keep_short(shard: Weak<Shard>) {
+pub(crate) async fn keep_short(shard: Weak<Shard>) {
     while let Some(shard) = shard.upgrade() {
         let Some(persist) = &shard.home.persist else { return };
         let journal = persist.journal().clone();

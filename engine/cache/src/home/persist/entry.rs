@@ -14,9 +14,9 @@ use crate::object::mapping::{Mapping, StoreClass};
 use crate::object::purge_log::{Era, Home, Purged};
 
 /// The format version. A journal with another version has another [`owner`](super::owner).
-pub const ENTRY_VERSION: u8 = 2;
+pub(crate) const ENTRY_VERSION: u8 = 2;
 /// Keys per entry. Longer lists are split.
-pub const KEYS_MAX: usize = 1024;
+pub(crate) const KEYS_MAX: usize = 1024;
 /// The limit on a recovered object's length, which keeps its block count below 2^32.
 const OBJECT_BYTES_MAX: u64 = 1 << 50;
 
@@ -165,7 +165,7 @@ impl<'a> Entry<'a> {
     }
 
     /// Reads an entry that [`Entry::decode`] has accepted, without validating its headers again.
-    pub fn decode_again(bytes: &'a [u8]) -> Result<Entry<'a>, NoEntry> {
+    pub(crate) fn decode_again(bytes: &'a [u8]) -> Result<Entry<'a>, NoEntry> {
         let mut rest = Rest(bytes);
         let entry = entry(&mut rest).ok_or(NoEntry)?;
         if rest.0.is_empty() { Ok(entry) } else { Err(NoEntry) }

@@ -54,7 +54,7 @@ impl KeptKeys {
     }
 
     /// Makes every key match until the next checkpoint ends.
-    pub fn set_unknown(&mut self) {
+    pub(crate) fn set_unknown(&mut self) {
         self.is_unknown = true;
     }
 
@@ -80,7 +80,7 @@ impl KeptKeys {
     }
 
     /// Whether any key of a bucket may have a journaled mapping.
-    pub fn may_have_any(&self, bucket: &str) -> bool {
+    pub(crate) fn may_have_any(&self, bucket: &str) -> bool {
         self.is_unknown || self.now.has(of_bucket(bucket))
     }
 

@@ -104,7 +104,7 @@ impl Mirror {
     ///
     /// # Errors
     /// If no copy can be written.
-    pub async fn append_durably(&self, entries: &[&[u8]]) -> Result<(), JournalFailed> {
+    pub(crate) async fn append_durably(&self, entries: &[&[u8]]) -> Result<(), JournalFailed> {
         self.on_each(async |_, journal| journal.append_durably(entries).await).await?;
         self.settle_term().await
     }

@@ -14,7 +14,7 @@ use crate::object::identity::{Geometry, HomeHash, NameRef};
 use crate::object::purge_log::{PurgeLog, Purged};
 
 /// The position of an entry in the journal.
-pub type Place = u32;
+pub(crate) type Place = u32;
 
 /// The peak memory per key, while a growing hash table has both its old and its new allocation.
 const KEY_BYTES_MAX: u64 = 64;
@@ -160,7 +160,7 @@ impl Outline {
     }
 
     /// The first position from which all mappings fit into `bytes`, if each takes `beside` bytes more than its entry.
-    pub fn first_with_room(&self, bytes: u64, beside: u64) -> Place {
+    pub(crate) fn first_with_room(&self, bytes: u64, beside: u64) -> Place {
         self.first_of_newest(bytes, |last| u64::from(last.bytes) + beside)
     }
 
@@ -193,28 +193,28 @@ impl Outline {
     }
 
     /// Whether the mapping at `place` is the key's last entry and still valid.
-    pub fn believes(&self, place: Place, name: NameRef<'_>, hash: HomeHash) -> bool {
+    pub(crate) fn believes(&self, place: Place, name: NameRef<'_>, hash: HomeHash) -> bool {
         self.keys.get(&hash.0).is_some_and(|last| last.place == place)
             && self.buckets.get(name.bucket).is_none_or(|taken_back| *taken_back < place)
     }
 
     /// Whether the outline has a mapping for the key.
-    pub fn believes_any(&self, hash: HomeHash) -> bool {
+    pub(crate) fn believes_any(&self, hash: HomeHash) -> bool {
         self.keys.contains_key(&hash.0)
     }
 
     /// Invalidates the key's mapping.
-    pub fn overtake(&mut self, hash: HomeHash) {
+    pub(crate) fn overtake(&mut self, hash: HomeHash) {
         self.keys.remove(&hash.0);
     }
 
     /// Invalidates all mappings.
-    pub fn overtake_everything(&mut self) {
+    pub(crate) fn overtake_everything(&mut self) {
         self.keys.clear();
     }
 
     /// Invalidates all mappings of a bucket.
-    pub fn overtake_bucket(&mut self, bucket: &str) {
+    pub(crate) fn overtake_bucket(&mut self, bucket: &str) {
         *self.buckets.entry_ref(bucket).or_default() = Place::MAX;
     }
 }

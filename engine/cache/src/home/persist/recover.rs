@@ -38,7 +38,7 @@ pub enum Recovered {
 }
 
 /// Reads the journal of a shard, one copy per device, then keeps it short.
-pub async fn recover(shard: Rc<Shard>) {
+pub(crate) async fn recover(shard: Rc<Shard>) {
     let (Some(persist), Some(disk)) = (&shard.home.persist, &shard.owner.disk) else { return };
     let lent = shard.home.mappings.borrow().room_bytes() / OUTLINE_DIVISOR;
     shard.home.mappings.borrow_mut().lend(lent);

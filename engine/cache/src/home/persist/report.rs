@@ -6,7 +6,7 @@ use crate::metrics::{JournalCount, Resource};
 use crate::shard::Shard;
 
 /// Updates the journal's counters and gauges.
-pub fn report(shard: &Shard) {
+pub(crate) fn report(shard: &Shard) {
     let Some(persist) = &shard.home.persist else { return };
     let counters = &shard.counters;
     counters.journal_so_far(JournalCount::Replayed, persist.replayed.get());

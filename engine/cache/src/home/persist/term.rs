@@ -11,7 +11,7 @@ use super::entry::Entry;
 use crate::object::purge_log::{Era, Purged};
 
 /// Ancestors that a term lists. A device that has missed more starts than this counts as unrelated.
-pub const ANCESTORS_MAX: usize = 1024;
+pub(crate) const ANCESTORS_MAX: usize = 1024;
 
 /// A period in which the same devices receive every entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct Term {
 }
 
 /// A device's ID in terms.
-pub fn member(device: DeviceId) -> u64 {
+pub(crate) fn member(device: DeviceId) -> u64 {
     xxh3_64(&device.0)
 }
 
@@ -40,7 +40,11 @@ impl Term {
     }
 
     /// The term that supersedes those with these IDs, the newest first.
-    pub fn superseding(ids: impl Iterator<Item = u64>, members: Vec<u64>, wall_ms: u64) -> Term {
+    pub(crate) fn superseding(
+        ids: impl Iterator<Item = u64>,
+        members: Vec<u64>,
+        wall_ms: u64,
+    ) -> Term {
         let mut seen = nilas_base::HashSet::default();
         let ids = ids.filter(|id| seen.insert(*id));
         let ancestors: Vec<u64> = ids.take(ANCESTORS_MAX).collect();
@@ -55,7 +59,7 @@ impl Term {
 
 /// What the entries of one copy say about its age.
 #[derive(Debug, Default)]
-pub struct Survey {
+pub(crate) struct Survey {
     term: Option<Term>,
     /// The era in which the journal began.
     first_era: Option<Era>,
@@ -65,7 +69,7 @@ pub struct Survey {
 
 /// One copy at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Candidate {
+pub(crate) enum Candidate {
     /// It has never held entries of this node.
     Blank,
     /// It is damaged, or was given up.
@@ -76,7 +80,7 @@ pub enum Candidate {
 
 impl Survey {
     /// Takes the next entry.
-    pub fn pass(&mut self, entry: &Entry<'_>) {
+    pub(crate) fn pass(&mut self, entry: &Entry<'_>) {
         match entry {
             Entry::Reset => *self = Survey { was_reset: true, ..Survey::default() },
             // Terms that wait for room in the queue can overtake each other.
@@ -90,12 +94,12 @@ impl Survey {
     }
 
     /// Whether the journal has been one of several.
-    pub fn was_mirrored(&self) -> bool {
+    pub(crate) fn was_mirrored(&self) -> bool {
         self.term.is_some() || self.was_reset
     }
 
     /// The journal of a device that has always been alone has no term entry, and gets an implicit term.
-    pub fn candidate(self, device: u64) -> Candidate {
+    pub(crate) fn candidate(self, device: u64) -> Candidate {
         let term = match (self.term, self.first_era) {
             (Some(term), _) => term,
             (None, _) if self.was_reset => return Candidate::Broken,
@@ -107,14 +111,14 @@ impl Survey {
 }
 
 impl Candidate {
-    pub fn term(&self) -> Option<&Term> {
+    pub(crate) fn term(&self) -> Option<&Term> {
         match self {
             Candidate::Whole { term, .. } => Some(term),
             Candidate::Blank | Candidate::Broken => None,
         }
     }
 
-    pub fn mappings(&self) -> u64 {
+    pub(crate) fn mappings(&self) -> u64 {
         match self {
             Candidate::Whole { mappings, .. } => *mappings,
             Candidate::Blank | Candidate::Broken => 0,
@@ -124,7 +128,7 @@ impl Candidate {
 
 /// Which copy to recover from, by its position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Election {
+pub(crate) enum Election {
     /// All are blank.
     Blank,
     /// None is whole.
@@ -139,7 +143,7 @@ pub enum Election {
     Majority(usize),
 }
 
-pub fn elect(candidates: &[Candidate]) -> Election {
+pub(crate) fn elect(candidates: &[Candidate]) -> Election {
     let terms = || candidates.iter().filter_map(Candidate::term);
     let has_broken = candidates.contains(&Candidate::Broken);
     if terms().next().is_none() {

@@ -80,7 +80,7 @@ impl OpenWrites {
 
 impl Written {
     /// Invalidates the outline's mappings of these keys, because the write is newer than all of its entries.
-    pub fn overtake(&self, outline: &mut Outline) {
+    pub(crate) fn overtake(&self, outline: &mut Outline) {
         match self {
             Written::Keys(hashes) => hashes.iter().for_each(|hash| outline.overtake(*hash)),
             Written::Bucket(bucket) => outline.overtake_bucket(bucket),
@@ -97,7 +97,7 @@ impl Written {
 }
 
 /// Splits keys to fit into journal entries.
-pub fn reaches(hashes: &[HomeHash]) -> Vec<Reach<'_>> {
+pub(crate) fn reaches(hashes: &[HomeHash]) -> Vec<Reach<'_>> {
     hashes.chunks(KEYS_MAX).map(|some| Reach::Keys(some.into())).collect()
 }
 

@@ -101,12 +101,12 @@ impl Entry {
     }
 
     /// Whether it comes from a peer.
-    pub fn is_leased(&self) -> bool {
+    pub(crate) fn is_leased(&self) -> bool {
         self.lease_until != NO_LEASE
     }
 
     /// When an identity's authorisation expires; `None` if it has none.
-    pub fn allows_until(&self, identity: IdentityId) -> Option<Monotonic> {
+    pub(crate) fn allows_until(&self, identity: IdentityId) -> Option<Monotonic> {
         self.readers.until(identity)
     }
 

@@ -14,7 +14,7 @@ use crate::object::purge_log::Era;
 
 /// The properties of a request that determine how its response is interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Asked {
+pub(crate) struct Asked {
     /// Whether the request had a range.
     pub range: bool,
     /// Whether it was a HEAD.
@@ -23,7 +23,7 @@ pub struct Asked {
 
 /// A mapping, and the range of the object that the response body contains.
 #[derive(Debug)]
-pub struct Learned {
+pub(crate) struct Learned {
     pub mapping: Arc<Mapping>,
     /// The bytes that follow; empty after a HEAD.
     pub body: ByteRange,
@@ -36,11 +36,11 @@ pub struct Learned {
 const SETTLED_AGE_SECONDS_MIN: u64 = 2;
 
 /// The largest accepted object. No store has larger ones, and their block count cannot overflow.
-pub const OBJECT_BYTES_MAX: u64 = 1 << 51;
+pub(crate) const OBJECT_BYTES_MAX: u64 = 1 << 51;
 
 /// Why a response does not prove its content. It may be forwarded, but not cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unproven {
+pub(crate) enum Unproven {
     /// Not a success.
     Status,
     /// No strong ETag: two versions could not be told apart.
@@ -52,7 +52,7 @@ pub enum Unproven {
 }
 
 /// The object that a response is about.
-pub struct Subject<'a> {
+pub(crate) struct Subject<'a> {
     pub name: &'a Arc<ObjectName>,
     pub home_hash: HomeHash,
     /// The store of its class.
@@ -62,7 +62,7 @@ pub struct Subject<'a> {
 }
 
 /// Builds a mapping from a response's status and headers.
-pub fn learn(
+pub(crate) fn learn(
     geometry: &Geometry,
     subject: &Subject<'_>,
     asked: Asked,
@@ -168,7 +168,7 @@ fn digits(text: &str) -> Option<u64> {
 }
 
 /// The response's ETag, if there is exactly one and it is strong.
-pub fn strong_etag(headers: &HeaderMap) -> Option<&str> {
+pub(crate) fn strong_etag(headers: &HeaderMap) -> Option<&str> {
     let etag = text(headers, http::header::ETAG)?;
     (!etag.is_empty() && !etag.starts_with("W/")).then_some(etag)
 }

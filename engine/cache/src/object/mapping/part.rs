@@ -32,7 +32,7 @@ pub struct PartAsked {
 
 /// The origin's description of a part.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Part {
+pub(crate) struct Part {
     etag: Box<str>,
     length: u64,
     /// Where it lies in its object.
@@ -45,7 +45,7 @@ pub struct Part {
 
 impl Part {
     /// Parses the response to a request for a part. `None` if it does not prove the range and version, or is too long.
-    pub fn told(status: u16, headers: &HeaderMap) -> Option<Part> {
+    pub(crate) fn told(status: u16, headers: &HeaderMap) -> Option<Part> {
         let etag = strong_etag(headers).filter(|_| status == 206)?;
         let (range, length) = content_range(headers)?;
         if headers.contains_key(http::header::TRANSFER_ENCODING)
@@ -62,14 +62,14 @@ impl Part {
     }
 
     /// Whether the part belongs to the version and headers of `mapping`.
-    pub fn is_of(&self, mapping: &Mapping) -> bool {
+    pub(crate) fn is_of(&self, mapping: &Mapping) -> bool {
         *self.etag == *mapping.etag
             && self.length == mapping.length
             && *self.common == *mapping.headers
     }
 
     /// The part's bytes as a range request.
-    pub fn range_form(&self) -> RangeForm {
+    pub(crate) fn range_form(&self) -> RangeForm {
         let ByteRange { start: first, end } = self.range;
         RangeForm::Single(SingleRange::FromTo { first, last: end - 1 })
     }
@@ -82,7 +82,7 @@ fn is_of_a_part(name: &str) -> bool {
 
 /// One shard's cached parts, by object name.
 #[derive(Debug)]
-pub struct PartTable {
+pub(crate) struct PartTable {
     slots: Box<[Option<Slot>]>,
 }
 
@@ -102,13 +102,18 @@ impl Default for PartTable {
 
 impl PartTable {
     /// A cached part of the named object, which may belong to any version.
-    pub fn find(&self, name: NameRef<'_>, hash: HomeHash, asked: PartAsked) -> Option<Rc<Part>> {
+    pub(crate) fn find(
+        &self,
+        name: NameRef<'_>,
+        hash: HomeHash,
+        asked: PartAsked,
+    ) -> Option<Rc<Part>> {
         let slot = self.slots[place(hash, asked)].as_ref()?;
         let is_it = *slot.bucket == *name.bucket && *slot.key == *name.key && slot.asked == asked;
         is_it.then(|| Rc::clone(&slot.part))
     }
 
-    pub fn keep(&mut self, name: NameRef<'_>, hash: HomeHash, asked: PartAsked, part: Part) {
+    pub(crate) fn keep(&mut self, name: NameRef<'_>, hash: HomeHash, asked: PartAsked, part: Part) {
         let (bucket, key) = (name.bucket.into(), name.key.into());
         let slot = Slot { bucket, key, asked, part: Rc::new(part) };
         self.slots[place(hash, asked)] = Some(slot);

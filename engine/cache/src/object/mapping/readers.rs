@@ -9,7 +9,7 @@ const READERS_MAX: usize = 16;
 
 /// The identities that may read one object. A slice, because every mapping has one and most are empty.
 #[derive(Debug, Default)]
-pub struct Readers(Box<[Reader]>);
+pub(crate) struct Readers(Box<[Reader]>);
 
 #[derive(Clone, Copy, Debug)]
 struct Reader {
@@ -22,12 +22,12 @@ impl Readers {
     pub(crate) const BYTES_MAX: u64 = (READERS_MAX * size_of::<Reader>()) as u64;
 
     /// When an identity's authorisation expires; `None` if it has none.
-    pub fn until(&self, identity: IdentityId) -> Option<Monotonic> {
+    pub(crate) fn until(&self, identity: IdentityId) -> Option<Monotonic> {
         self.0.iter().find(|reader| reader.identity == identity).map(|reader| reader.until)
     }
 
     /// Records that the origin has authorised an identity. At the limit, it replaces the one that expires first.
-    pub fn allow(&mut self, identity: IdentityId, until: Monotonic) {
+    pub(crate) fn allow(&mut self, identity: IdentityId, until: Monotonic) {
         let reader = Reader { identity, until };
         let own = self.0.iter().position(|reader| reader.identity == identity);
         let first = (0..self.0.len()).min_by_key(|&place| self.0[place].until);
@@ -37,7 +37,7 @@ impl Readers {
         }
     }
 
-    pub fn refuse(&mut self, identity: IdentityId) {
+    pub(crate) fn refuse(&mut self, identity: IdentityId) {
         self.0 = self.0.iter().copied().filter(|reader| reader.identity != identity).collect();
     }
 
@@ -45,11 +45,11 @@ impl Readers {
         self.0.iter().map(|reader| (reader.identity, reader.until))
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn weight_bytes(&self) -> u64 {
+    pub(crate) fn weight_bytes(&self) -> u64 {
         size_of_val(&*self.0) as u64
     }
 }

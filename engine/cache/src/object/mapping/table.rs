@@ -250,7 +250,7 @@ impl MappingTable {
         mapping.weight_bytes() <= self.room_bytes()
     }
 
-    pub fn begin_walk(&mut self, walk: Walk) {
+    pub(crate) fn begin_walk(&mut self, walk: Walk) {
         self.order.cursors[walk as usize] = Some(0);
     }
 

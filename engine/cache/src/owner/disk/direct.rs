@@ -16,7 +16,7 @@ use crate::shard::Shard;
 
 /// Whether a read that has missed memory is to be served by [`serve`]. The node's own reads are meant to warm memory,
 /// and larger ones gain from the read-ahead of a fill.
-pub fn applies(shard: &Shard, want: &BlockWant) -> bool {
+pub(crate) fn applies(shard: &Shard, want: &BlockWant) -> bool {
     want.class == StoreClass::Data
         && !want.is_own
         && want.range.len() <= READ_BYTES_MAX
@@ -26,7 +26,7 @@ pub fn applies(shard: &Shard, want: &BlockWant) -> bool {
 }
 
 /// Replies to a [`Call::Read`] from the device. If that yields nothing, the call goes on to a fill.
-pub async fn serve(shard: Rc<Shard>, mut delivered: Delivered<Call>) {
+pub(crate) async fn serve(shard: Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Read(call) = &mut *delivered else { return };
     let mut leases = Leases::new();
     let Some(disk) = &shard.owner.disk else { return };

@@ -18,7 +18,7 @@ const CHECKS_PER_ADMISSION: usize = 8;
 
 /// The replicas of one shard.
 #[derive(Debug)]
-pub struct Replicas {
+pub(crate) struct Replicas {
     /// Allocated on first use.
     fetched: Vec<u32>,
     written: VecDeque<(BlockId, ByteRange)>,
@@ -27,18 +27,18 @@ pub struct Replicas {
 }
 
 impl Replicas {
-    pub fn new(area_bytes: u64) -> Replicas {
+    pub(crate) fn new(area_bytes: u64) -> Replicas {
         let bytes_max = area_bytes / AREA_DIVISOR;
         Replicas { fetched: Vec::new(), written: VecDeque::new(), bytes: 0, bytes_max }
     }
 
     /// The bytes of the replicas that are not known to be evicted.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Whether a run that was just fetched is to be written. `is_evicted` says whether an earlier one has left the area.
-    pub fn admit(
+    pub(crate) fn admit(
         &mut self,
         block: BlockId,
         run: ByteRange,

@@ -12,7 +12,7 @@ const ALLOCATION_BYTES: usize = 16;
 
 /// A run of a block, with all that is needed to write it.
 #[derive(Debug)]
-pub struct UnwrittenRun {
+pub(crate) struct UnwrittenRun {
     pub block: BlockId,
     pub identity: Box<[u8]>,
     pub range: ByteRange,
@@ -22,7 +22,7 @@ pub struct UnwrittenRun {
 
 /// The unwritten runs of one store, within a memory budget.
 #[derive(Debug)]
-pub struct Unwritten {
+pub(crate) struct Unwritten {
     recent: Queue,
     /// Runs that were still in memory when they left `recent`, so that a scan does not displace hot runs.
     survivors: Queue,
@@ -37,17 +37,17 @@ struct Queue {
 }
 
 impl Unwritten {
-    pub fn new(bytes_max: u64) -> Unwritten {
+    pub(crate) fn new(bytes_max: u64) -> Unwritten {
         let queue_bytes_max = usize::try_from(bytes_max / 2).unwrap_or(usize::MAX);
         Unwritten { recent: Queue::default(), survivors: Queue::default(), queue_bytes_max }
     }
 
-    pub fn memory_bytes(&self) -> u64 {
+    pub(crate) fn memory_bytes(&self) -> u64 {
         (self.recent.bytes + self.survivors.bytes) as u64
     }
 
     /// Adds a run, and forgets the oldest where the budget requires it.
-    pub fn push(&mut self, run: UnwrittenRun, is_in_memory: impl Fn(&UnwrittenRun) -> bool) {
+    pub(crate) fn push(&mut self, run: UnwrittenRun, is_in_memory: impl Fn(&UnwrittenRun) -> bool) {
         self.recent.push(run);
         while let Some(old) = self.recent.pop_above(self.queue_bytes_max) {
             if is_in_memory(&old) {
@@ -57,7 +57,7 @@ impl Unwritten {
         }
     }
 
-    pub fn pop_newest(&mut self) -> Option<UnwrittenRun> {
+    pub(crate) fn pop_newest(&mut self) -> Option<UnwrittenRun> {
         self.recent.pop_newest().or_else(|| self.survivors.pop_newest())
     }
 }

@@ -18,7 +18,7 @@ use crate::owner::protect::protect;
 use crate::shard::Shard;
 
 /// Handles [`Call::Adopt`]. Takes `turn` out of the call if this shard adopts the bytes.
-pub fn serve_adopt(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
+pub(crate) fn serve_adopt(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Adopt(call) = &mut *delivered else { return };
     if call.next.is_none() {
         span::serve_offer(shard, call);

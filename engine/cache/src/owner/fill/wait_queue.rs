@@ -17,11 +17,11 @@ use crate::owner::stall;
 use crate::shard::Shard;
 
 /// The size limit of a small response, whose reads may use the reserved share of the leases.
-pub const SMALL_ANSWER_BYTES_MAX: u64 = 64 << 10;
+pub(crate) const SMALL_ANSWER_BYTES_MAX: u64 = 64 << 10;
 
 /// The resource that a read waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lack {
+pub(crate) enum Lack {
     /// Leases for this kind of read.
     Leases(ReadKind),
     /// Memory for a fill.
@@ -33,31 +33,31 @@ const LACKS: [Lack; 3] = [Lack::Leases(ReadKind::Small), Lack::Leases(ReadKind::
 const CLASSES: [StoreClass; 2] = [StoreClass::Metadata, StoreClass::Data];
 
 /// A queued read.
-pub struct Waiting {
+pub(crate) struct Waiting {
     since: Monotonic,
     delivered: Delivered<Call>,
 }
 
 /// The queues of one shard.
 #[derive(Default)]
-pub struct WaitQueues {
+pub(crate) struct WaitQueues {
     lines: [[VecDeque<Waiting>; LACKS.len()]; CLASSES.len()],
     waiting: usize,
 }
 
 impl WaitQueues {
     /// The number of reads in all queues.
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.waiting
     }
 
     /// Whether any read waits for this resource.
-    pub fn has(&self, class: StoreClass, lack: Lack) -> bool {
+    pub(crate) fn has(&self, class: StoreClass, lack: Lack) -> bool {
         self.waiting > 0 && !self.lines[index_of_class(class)][index_of(lack)].is_empty()
     }
 
     /// Whether any read waits for leases on this store.
-    pub fn wants_leases(&self, class: StoreClass) -> bool {
+    pub(crate) fn wants_leases(&self, class: StoreClass) -> bool {
         let kinds = [ReadKind::Small, ReadKind::Large];
         kinds.into_iter().any(|kind| self.has(class, Lack::Leases(kind)))
     }
@@ -89,7 +89,7 @@ fn index_of_class(class: StoreClass) -> usize {
 }
 
 /// Appends a read to a queue, and starts the check for stalled sends.
-pub fn join(shard: &Rc<Shard>, class: StoreClass, lack: Lack, delivered: Delivered<Call>) {
+pub(crate) fn join(shard: &Rc<Shard>, class: StoreClass, lack: Lack, delivered: Delivered<Call>) {
     let since = shard.reactor.clock().now();
     let mut lines = shard.owner.lines.borrow_mut();
     lines.line(class, lack).push_back(Waiting { since, delivered });
@@ -99,7 +99,7 @@ pub fn join(shard: &Rc<Shard>, class: StoreClass, lack: Lack, delivered: Deliver
 }
 
 /// Serves queued reads with the memory that has been released. Returns whether any read left the queues.
-pub fn serve_lines(shard: &Rc<Shard>) -> bool {
+pub(crate) fn serve_lines(shard: &Rc<Shard>) -> bool {
     if shard.owner.lines.borrow().waiting == 0 {
         return false;
     }
@@ -156,7 +156,7 @@ fn may_lease(shard: &Shard, class: StoreClass, kind: ReadKind) -> bool {
 }
 
 /// Replies `Busy` to the reads that have waited for `longest` or more.
-pub fn refuse_overdue(shard: &Rc<Shard>, longest: Duration) {
+pub(crate) fn refuse_overdue(shard: &Rc<Shard>, longest: Duration) {
     let now = shard.reactor.clock().now();
     for (class, lack) in CLASSES.into_iter().flat_map(|class| LACKS.map(|lack| (class, lack))) {
         loop {

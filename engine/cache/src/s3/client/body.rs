@@ -12,10 +12,10 @@ use nilas_shards::Buffer;
 use super::Client;
 
 /// The size limit of one receive.
-pub const PIECE_BYTES_MAX: usize = 128 << 10;
+pub(crate) const PIECE_BYTES_MAX: usize = 128 << 10;
 
 #[derive(Debug)]
-pub struct Body {
+pub(crate) struct Body {
     framing: Framing,
     /// Pieces that arrived with the head, in order.
     arrived: VecDeque<Bytes>,
@@ -31,7 +31,7 @@ enum Framing {
 
 /// Why a body is incomplete.
 #[derive(Debug, thiserror::Error)]
-pub enum BodyError {
+pub(crate) enum BodyError {
     /// The connection broke.
     #[error("the client disconnected while sending the request body")]
     Gone,
@@ -47,7 +47,7 @@ pub enum BodyError {
 }
 
 impl Body {
-    pub fn of(head: &RequestHead<'_>) -> Body {
+    pub(crate) fn of(head: &RequestHead<'_>) -> Body {
         let framing = match head.body() {
             BodyLength::None => Framing::Length { remaining_bytes: 0 },
             BodyLength::Bytes(remaining_bytes) => Framing::Length { remaining_bytes },
@@ -62,7 +62,7 @@ impl Body {
     }
 
     /// Whether the whole body has been read.
-    pub fn is_ended(&self) -> bool {
+    pub(crate) fn is_ended(&self) -> bool {
         match &self.framing {
             Framing::Length { remaining_bytes } => *remaining_bytes == 0,
             Framing::Chunked(decoder) => decoder.is_done(),
@@ -70,7 +70,7 @@ impl Body {
     }
 
     /// Returns the next piece, which is never empty, or `None` at the end.
-    pub async fn next(&mut self, client: &mut Client) -> Result<Option<Bytes>, BodyError> {
+    pub(crate) async fn next(&mut self, client: &mut Client) -> Result<Option<Bytes>, BodyError> {
         loop {
             if self.is_ended() {
                 return Ok(None);

@@ -88,12 +88,12 @@ impl Link {
         }
     }
 
-    pub fn is_sending(&self) -> bool {
+    pub(crate) fn is_sending(&self) -> bool {
         self.progress.get().is_some()
     }
 
     /// Ends the connection if it is between two requests.
-    pub fn close_if_idle(&self) {
+    pub(crate) fn close_if_idle(&self) {
         if self.is_idle.get() {
             // This fails only if the connection is already closed.
             let _ = self.socket.shutdown(Shutdown::Both);
@@ -101,7 +101,7 @@ impl Link {
     }
 
     /// Records which scarce memory the next send will hold.
-    pub fn keep_ahead(&self, scarce: Scarce) {
+    pub(crate) fn keep_ahead(&self, scarce: Scarce) {
         self.ahead.set(Some(scarce));
     }
 
@@ -199,7 +199,7 @@ impl Drop for Sending<'_> {
 
 /// The connections of one shard.
 #[derive(Default)]
-pub struct Links {
+pub(crate) struct Links {
     links: Vec<Weak<Link>>,
     added_since_sweep: usize,
     /// `None` if the shard serves all that it accepts, as on a simulated network.
@@ -217,18 +217,23 @@ impl Links {
     }
 
     /// The connections that are between two requests.
-    pub fn idle(&self) -> Vec<Weak<Link>> {
+    pub(crate) fn idle(&self) -> Vec<Weak<Link>> {
         let is_idle = |link: &&Weak<Link>| link.upgrade().is_some_and(|link| link.is_idle.get());
         self.links.iter().filter(is_idle).cloned().collect()
     }
 
     /// The longest stall among the connections that hold `scarce`.
-    pub fn longest_stall(&self, scarce: Scarce, now: Monotonic) -> Duration {
+    pub(crate) fn longest_stall(&self, scarce: Scarce, now: Monotonic) -> Duration {
         self.longest_stalled(scarce, now).map_or(Duration::ZERO, |(stall, _)| stall)
     }
 
     /// Closes the longest-stalled connection that holds `scarce`, if it has stalled for at least `stall_min`.
-    pub fn cut_longest_stalled(&self, scarce: Scarce, now: Monotonic, stall_min: Duration) -> bool {
+    pub(crate) fn cut_longest_stalled(
+        &self,
+        scarce: Scarce,
+        now: Monotonic,
+        stall_min: Duration,
+    ) -> bool {
         match self.longest_stalled(scarce, now) {
             Some((stall, link)) if stall >= stall_min => {
                 link.cut();

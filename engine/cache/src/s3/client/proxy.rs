@@ -9,7 +9,7 @@ use super::Client;
 use crate::metrics::Failure;
 
 /// Whether the connection's source address is allowed to connect.
-pub fn is_trusted(trust: Option<&ProxyTrust>, socket: &Socket) -> bool {
+pub(crate) fn is_trusted(trust: Option<&ProxyTrust>, socket: &Socket) -> bool {
     let Some(trust) = trust.filter(|trust| !trust.networks.is_empty()) else { return true };
     if socket.transport() == Transport::Unix {
         return true;
@@ -21,7 +21,7 @@ pub fn is_trusted(trust: Option<&ProxyTrust>, socket: &Socket) -> bool {
 
 impl Client {
     /// Receives the header if this connection requires one. Returns false if the connection must be closed.
-    pub async fn receive_proxy_header(&mut self) -> bool {
+    pub(crate) async fn receive_proxy_header(&mut self) -> bool {
         let is_tcp = self.link.socket.transport() == Transport::Tcp;
         if self.shard.settings.proxy.is_none() || !is_tcp {
             return true;

@@ -16,7 +16,7 @@ use crate::s3::tls::{ShardTls, Slab};
 
 /// Why a connection did not become a TLS connection.
 #[derive(Debug, PartialEq, Eq)]
-pub enum HandshakeError {
+pub(crate) enum HandshakeError {
     /// The client went away or took too long.
     Gone,
     /// The client sent plain HTTP, so it can read a plain error response.
@@ -108,7 +108,7 @@ impl Client {
     }
 
     /// Completes the TLS handshake, if this connection needs one.
-    pub async fn accept_tls(&mut self) -> Result<(), HandshakeError> {
+    pub(crate) async fn accept_tls(&mut self) -> Result<(), HandshakeError> {
         let Some(shared) = self.shard.s3.tls.clone().filter(|_| self.is_tls()) else {
             return Ok(());
         };
@@ -190,7 +190,7 @@ impl Client {
     }
 
     /// Sends `close_notify`, or the alert of a failure. Does nothing on a plain connection, or before a reset.
-    pub async fn close_tls(&self) {
+    pub(crate) async fn close_tls(&self) {
         let Some(tls) = self.link.tls.get().filter(|_| !self.link.is_reset.get()) else { return };
         tls.session.borrow_mut().close();
         // The connection ends whether or not the client takes this.

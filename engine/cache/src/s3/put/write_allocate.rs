@@ -20,7 +20,7 @@ use crate::shard::Shard;
 use crate::upload::headers::allows_caching;
 
 /// The bytes of one upload so far.
-pub struct WriteAllocateBuffer {
+pub(crate) struct WriteAllocateBuffer {
     bytes: Vec<u8>,
     length: usize,
     room: OfShare,
@@ -82,7 +82,7 @@ impl WriteAllocateBuffer {
     }
 
     /// Returns the bytes and their ETag, if the buffer is complete and the origin has accepted the upload.
-    pub fn brought(self, answer: &OriginAnswer) -> Option<Brought> {
+    pub(crate) fn brought(self, answer: &OriginAnswer) -> Option<Brought> {
         let etag = accepted_etag(answer)?.into();
         let is_whole = self.bytes.len() == self.length;
         is_whole.then(|| Brought {

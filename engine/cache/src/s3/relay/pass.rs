@@ -20,7 +20,7 @@ use crate::s3::request::{Next, Request};
 use crate::shard::Shard;
 
 /// Forwards the origin's response to a read.
-pub async fn pass_on(
+pub(crate) async fn pass_on(
     shard: &Rc<Shard>,
     client: &mut Client,
     request: &Request<'_>,

@@ -69,12 +69,12 @@ impl Slabs {
 
 impl Slab<'_> {
     /// A buffer outside the pool, which counts as memory of its connection.
-    pub fn of_one_record() -> Self {
+    pub(crate) fn of_one_record() -> Self {
         Slab { bytes: BytesMut::new(), pool: None }
     }
 
     /// Whether the pool can do without it until a zero-copy send is released: half of the slabs stay for the others.
-    pub fn is_spare(&self) -> bool {
+    pub(crate) fn is_spare(&self) -> bool {
         self.pool.is_some_and(|pool| pool.taken.get() <= pool.taken_max / 2)
     }
 

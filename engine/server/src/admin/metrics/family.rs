@@ -18,7 +18,7 @@ pub(super) const LOOKUP_TIERS: [Tier; 3] = [Tier::Data, Tier::Metadata, Tier::Ma
 
 /// The node's own numbers, beside those of shards and origin.
 #[derive(Clone, Copy, Debug)]
-pub struct NodeFacts {
+pub(crate) struct NodeFacts {
     /// Whether requests are served.
     pub is_ready: bool,
     /// When the node began, seconds since 1970-01-01 UTC.
@@ -28,7 +28,7 @@ pub struct NodeFacts {
 }
 
 /// The whole page.
-pub fn prometheus_text(
+pub(crate) fn prometheus_text(
     metrics: &Metrics,
     origin: Option<&OriginSnapshot>,
     catalogs: &[CatalogSnapshot],

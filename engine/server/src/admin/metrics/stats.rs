@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use super::family::LOOKUP_TIERS;
 
 /// Everything that is counted.
-pub fn stats_json(metrics: &Metrics, origin: Option<&OriginSnapshot>) -> Value {
+pub(crate) fn stats_json(metrics: &Metrics, origin: Option<&OriginSnapshot>) -> Value {
     let total = |cell: fn(&ShardCells) -> &Cell| metrics.total(|shard| cell(shard).get());
     json!({
         "cache": {
@@ -59,7 +59,7 @@ pub fn stats_json(metrics: &Metrics, origin: Option<&OriginSnapshot>) -> Value {
 }
 
 /// The few totals that the dashboard polls; its size does not depend on the number of shards.
-pub fn summary_json(metrics: &Metrics, origin: Option<&OriginSnapshot>) -> Value {
+pub(crate) fn summary_json(metrics: &Metrics, origin: Option<&OriginSnapshot>) -> Value {
     let resources = Resource::ALL.iter().map(|resource| {
         let used = metrics.total(|shard| shard.used[resource.index()].get());
         let ceiling = metrics.total(|shard| shard.ceilings[resource.index()].get());

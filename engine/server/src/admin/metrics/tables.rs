@@ -60,7 +60,7 @@ const FAMILIES: &[Family] = &[
 ];
 
 /// The families, in order; nothing where no table is known.
-pub fn tables_text(tables: &Tables) -> String {
+pub(crate) fn tables_text(tables: &Tables) -> String {
     let mut counts: BTreeMap<Arc<str>, Counts> = BTreeMap::new();
     for (id, table) in tables.shelf().tables().iter() {
         counts.entry(Arc::clone(&id.catalog)).or_default().add(table);

@@ -28,7 +28,7 @@ impl Server {
         let (cluster, (metrics, mut writers)) = (cluster(), Metrics::new(1));
         let view = ClusterView::new(cluster.clone(), Arc::new(AtomicU64::new(3)));
         let node = self.view(metrics, Ok(String::new()), PurgePort::pair().0);
-        self.state.show(NodeView { cluster: Some(view), ..node });
+        self.state.show_view(NodeView { cluster: Some(view), ..node });
         self.lifecycle.advance(Phase::Ready);
         (cluster, writers.remove(0))
     }

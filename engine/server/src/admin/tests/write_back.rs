@@ -53,7 +53,7 @@ impl Fixture {
         ]);
         let started = tokio::task::spawn_blocking(move || Node::start(&config, RingBody::Epoll));
         let (node, server) = (started.await.unwrap().unwrap(), serve(admin_flags).await);
-        server.state.show(NodeView::of(&node));
+        server.state.show_view(NodeView::of(&node));
         server.lifecycle.advance(Phase::Ready);
         Fixture { server, node: Some(node), is_origin_up, directory }
     }

@@ -17,7 +17,7 @@ pub(super) struct Affinity {
 
 impl Affinity {
     /// `scheme` is the gateway's own, which a proxy in front may override.
-    pub fn new(headers: &HeaderMap, scheme: &str) -> Affinity {
+    pub(crate) fn new(headers: &HeaderMap, scheme: &str) -> Affinity {
         // Other cookies in the same header need not be ASCII.
         let lines = headers.get_all(COOKIE).into_iter().map(HeaderValue::as_bytes);
         let mut cookies = lines.flat_map(|line| line.split(|byte| *byte == b';'));
@@ -30,7 +30,7 @@ impl Affinity {
     }
 
     /// Adds the cookie to a response, unless the client has it already or the container wants none.
-    pub fn set_cookie(&self, lease: &Lease, headers: &mut HeaderMap) {
+    pub(crate) fn set_cookie(&self, lease: &Lease, headers: &mut HeaderMap) {
         let Some(id) = lease.session().filter(|id| Some(*id) != self.replica.as_deref()) else {
             return;
         };

@@ -19,7 +19,7 @@ pub(super) struct ServerStream {
 }
 
 impl ServerStream {
-    pub fn new(stream: TcpStream) -> ServerStream {
+    pub(crate) fn new(stream: TcpStream) -> ServerStream {
         ServerStream { stream, has_input_ended: false }
     }
 }
@@ -77,7 +77,7 @@ impl AsyncWrite for ServerStream {
 pub(super) struct Upload(Option<Incoming>);
 
 impl Upload {
-    pub fn new(body: Incoming) -> Upload {
+    pub(crate) fn new(body: Incoming) -> Upload {
         Upload((!body.is_end_stream()).then_some(body))
     }
 }

@@ -42,7 +42,7 @@ pub(super) struct Client {
 }
 
 /// Serves until the end of the term, and then gives the requests in progress `server.drain_timeout`.
-pub async fn serve(containers: Arc<Containers>, term: CancellationToken) {
+pub(crate) async fn serve(containers: Arc<Containers>, term: CancellationToken) {
     let address = containers.platform.settings.gateway_listen;
     let Some(socket) = services::listen(address, "platform.gateway_listen", &term).await else {
         return;

@@ -22,18 +22,18 @@ pub(super) struct Payload {
 
 impl Payload {
     /// The body of a request or response with these headers.
-    pub fn from_body(headers: &HeaderMap, bytes: Bytes) -> Payload {
+    pub(crate) fn from_body(headers: &HeaderMap, bytes: Bytes) -> Payload {
         let content_type = headers.get(CONTENT_TYPE);
         let is_binary = content_type.is_some_and(|it| it.as_bytes().starts_with(BINARY.as_bytes()));
         Payload { bytes, is_binary }
     }
 
-    pub fn content_type(&self) -> &'static str {
+    pub(crate) fn content_type(&self) -> &'static str {
         if self.is_binary { BINARY } else { "text/plain; charset=utf-8" }
     }
 
     /// Text that is not UTF-8 is sent as binary, since a client would have to close the socket.
-    pub fn into_message(self) -> Message {
+    pub(crate) fn into_message(self) -> Message {
         match Utf8Bytes::try_from(self.bytes.clone()) {
             Ok(text) if !self.is_binary => Message::Text(text),
             _ => Message::Binary(self.bytes),
@@ -56,7 +56,7 @@ pub(super) fn channel() -> (Sender, Receiver) {
 
 impl Sender {
     /// Waits for room. Returns false if the receiver has been dropped.
-    pub async fn send(&self, payload: Payload) -> bool {
+    pub(crate) async fn send(&self, payload: Payload) -> bool {
         let cost = payload.bytes.len().clamp(MESSAGE_BYTES_MIN, MESSAGE_BYTES_MAX) as u32;
         let room = Arc::clone(&self.room).acquire_many_owned(cost).await;
         room.is_ok_and(|room| self.queue.send((payload, room)).is_ok())
@@ -65,7 +65,7 @@ impl Sender {
 
 impl Receiver {
     /// `None` once the queue is empty and all senders have been dropped.
-    pub async fn next(&mut self) -> Option<Payload> {
+    pub(crate) async fn next(&mut self) -> Option<Payload> {
         self.0.recv().await.map(|(payload, _room)| payload)
     }
 }

@@ -28,7 +28,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub async fn new(stream: TcpStream) -> io::Result<Connection> {
+    pub(crate) async fn new(stream: TcpStream) -> io::Result<Connection> {
         let handshake = http1::handshake(TokioIo::new(ServerStream::new(stream))).await;
         let (sender, connection) = handshake.map_err(io::Error::other)?;
         Ok(Connection { sender, task: tokio::spawn(connection.with_upgrades()) })
@@ -48,7 +48,7 @@ struct State {
 }
 
 #[derive(Default)]
-pub struct Pool(Mutex<State>);
+pub(crate) struct Pool(Mutex<State>);
 
 impl Pool {
     fn state(&self) -> MutexGuard<'_, State> {
@@ -86,7 +86,7 @@ impl Pool {
     }
 
     /// Closes the idle connections. The pool stays usable.
-    pub async fn close(&self) {
+    pub(crate) async fn close(&self) {
         let idle = std::mem::take(&mut self.state().idle);
         for Idle { connection, .. } in idle {
             connection.task.abort();

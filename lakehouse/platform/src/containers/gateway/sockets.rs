@@ -28,7 +28,7 @@ struct Entry {
 
 /// By ID. The gateway's limit on connections bounds them.
 #[derive(Clone, Default)]
-pub struct Sockets(Arc<Mutex<BTreeMap<String, Entry>>>);
+pub(crate) struct Sockets(Arc<Mutex<BTreeMap<String, Entry>>>);
 
 impl Sockets {
     fn entries(&self) -> MutexGuard<'_, BTreeMap<String, Entry>> {
@@ -56,7 +56,7 @@ impl Drop for Registration {
     }
 }
 
-pub fn routes(containers: &Arc<Containers>) -> Router<Arc<Containers>> {
+pub(crate) fn routes(containers: &Arc<Containers>) -> Router<Arc<Containers>> {
     services::on_leader(&containers.context, Router::new().route("/v1/sockets/{id}", post(send)))
 }
 

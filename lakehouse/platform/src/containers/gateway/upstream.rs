@@ -37,7 +37,7 @@ pub(super) struct Target {
 
 impl Target {
     /// Fails unless the revision is that of a container which the client may use.
-    pub fn check(&self, revision: Option<&Revision>) -> Result<()> {
+    pub(crate) fn check(&self, revision: Option<&Revision>) -> Result<()> {
         let deployed = revision.filter(|it| it.state != State::Undeployed);
         match deployed.and_then(|it| it.record.container.as_ref()) {
             None => Err(self.unknown()),
@@ -47,7 +47,7 @@ impl Target {
     }
 
     /// Waits for a replica. Its revision can be older than the latest, and both must admit the client.
-    pub async fn acquire(&self, containers: &Containers) -> Result<Lease> {
+    pub(crate) async fn acquire(&self, containers: &Containers) -> Result<Lease> {
         self.check(containers.services.revision(&self.name).as_deref())?;
         let lease = containers.acquire(&self.name, self.affinity.replica.as_deref()).await;
         let lease = lease.map_err(|refusal| match refusal {
@@ -60,7 +60,7 @@ impl Target {
         Ok(lease)
     }
 
-    pub async fn send(
+    pub(crate) async fn send(
         &self,
         containers: &Containers,
         mut lease: Lease,
@@ -132,7 +132,7 @@ impl Target {
         ))
     }
 
-    pub fn failed(&self, what: &str) -> ApiError {
+    pub(crate) fn failed(&self, what: &str) -> ApiError {
         let name = &self.name;
         ErrorKind::ContainerFailed.error(format!("{name} {what}; see `nilas logs {name}`"))
     }
@@ -158,7 +158,7 @@ pub(super) struct Reply {
 
 impl Reply {
     /// The response for the client. The request is in flight until its body is dropped.
-    pub fn into_response(self) -> Result<Response<Body>> {
+    pub(crate) fn into_response(self) -> Result<Response<Body>> {
         let Reply { mut response, lease, connection } = self;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let message = "the container switched protocols, although it was not asked to";

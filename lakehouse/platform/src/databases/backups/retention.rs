@@ -45,7 +45,7 @@ struct Retry {
 }
 
 /// Runs until the end of the term.
-pub async fn serve(databases: Arc<Databases>, term: CancellationToken) {
+pub(crate) async fn serve(databases: Arc<Databases>, term: CancellationToken) {
     let backups = &databases.backups;
     let working = async {
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);

@@ -22,7 +22,7 @@ use crate::shared::supervisor::protocol::{Order, Preparation, Replay};
 
 /// Where the data directory comes from.
 #[derive(Clone, Default)]
-pub enum Source {
+pub(crate) enum Source {
     #[default]
     Existing,
     New,
@@ -36,7 +36,7 @@ pub enum Source {
 
 /// An archive, and how much of it to replay.
 #[derive(Clone)]
-pub struct CopySource {
+pub(crate) struct CopySource {
     pub(super) location: Location,
     pub(super) replay: Replay,
 }
@@ -72,7 +72,7 @@ impl CopySource {
 
 impl Server {
     /// Returns once Postgres accepts writes. After an error, no process is left.
-    pub async fn start(
+    pub(crate) async fn start(
         databases: &Arc<Databases>,
         record: &Record,
         source: Source,

@@ -15,7 +15,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Runs on the leader until the term ends.
-pub async fn serve(databases: Arc<Databases>, term: CancellationToken) {
+pub(crate) async fn serve(databases: Arc<Databases>, term: CancellationToken) {
     if databases.platform.config.write_back.is_none() {
         return;
     }

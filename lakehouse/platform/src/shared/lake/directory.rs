@@ -38,11 +38,11 @@ pub(super) struct KnownLake {
 }
 
 impl Directory {
-    pub fn new(path: &Path) -> Directory {
+    pub(crate) fn new(path: &Path) -> Directory {
         Directory { path: path.to_owned() }
     }
 
-    pub fn mark_if_new(&self) {
+    pub(crate) fn mark_if_new(&self) {
         if !self.is_used() && !self.path.join(FILE).exists() {
             self.write(&Record::default());
         }
@@ -53,7 +53,7 @@ impl Directory {
         self.path.join("code").exists()
     }
 
-    pub fn read(&self) -> Result<Record> {
+    pub(crate) fn read(&self) -> Result<Record> {
         let path = self.path.join(FILE);
         let read = || -> io::Result<Record> {
             let Some(json) = unless_missing(fs::read(&path))? else {
@@ -71,7 +71,7 @@ impl Directory {
         })
     }
 
-    pub fn write(&self, record: &Record) {
+    pub(crate) fn write(&self, record: &Record) {
         let mut json = json!(record);
         json["version"] = VERSION.into();
         let write = || -> io::Result<()> {

@@ -36,7 +36,7 @@ const CONTEST_TIME: Duration = Duration::from_secs(45);
 
 /// Why the claim is checked.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Occasion {
+pub(crate) enum Occasion {
     Start,
     /// Time has passed.
     Poll,
@@ -125,7 +125,7 @@ fn contender(context: &Context) -> Option<&Directory> {
 }
 
 /// Opens the lake, and fails with `Conflict` if this process may not run its workers.
-pub async fn check(context: &Context, occasion: Occasion) -> Result<()> {
+pub(crate) async fn check(context: &Context, occasion: Occasion) -> Result<()> {
     let platform = &context.platform;
     let lake = super::open(platform).await?;
     let Some(directory) = contender(context) else { return Ok(()) };
@@ -210,7 +210,7 @@ async fn contest(document: &Document<'_, Claim>, claim: &Claim) -> Result<Option
 }
 
 /// After this, the directory can start on another machine without waiting.
-pub fn record_stop(context: &Context) {
+pub(crate) fn record_stop(context: &Context) {
     if let Some(directory) =
         contender(context).filter(|_| context.platform.lake.has_claimed.load(Relaxed))
         && let Ok(record) = directory.read()
@@ -230,7 +230,7 @@ fn displace(context: &Context, owner: &str) -> Result<()> {
 }
 
 /// Waits until any check has found another owner, and returns the message for clients.
-pub async fn displaced(context: &Context) -> String {
+pub(crate) async fn displaced(context: &Context) -> String {
     let mut displaced = context.platform.lake.displaced.subscribe();
     loop {
         let message = displaced.borrow_and_update().clone();
@@ -248,6 +248,6 @@ pub async fn displaced(context: &Context) -> String {
 }
 
 /// Whether a check has found another owner. That lasts until the process ends.
-pub fn is_displaced(context: &Context) -> bool {
+pub(crate) fn is_displaced(context: &Context) -> bool {
     context.platform.lake.displaced.borrow().is_some()
 }

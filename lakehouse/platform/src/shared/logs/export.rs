@@ -48,7 +48,7 @@ const START_BATCH: &str = "
     FROM batch WHERE batch_seq = exported_seq AND last_seq > exported_seq";
 
 #[derive(Default)]
-pub struct Exporter {
+pub(crate) struct Exporter {
     written: Notify,
     turn: Mutex<()>,
 }
@@ -59,12 +59,12 @@ impl Exporter {
     }
 }
 
-pub fn table() -> TableName {
+pub(crate) fn table() -> TableName {
     TableName::system("logs")
 }
 
 /// Exports at startup, and then a minute after this process has stored an entry.
-pub async fn run(context: Arc<Context>) {
+pub(crate) async fn run(context: Arc<Context>) {
     let export = async {
         loop {
             match flush(&context).await {
@@ -81,7 +81,7 @@ pub async fn run(context: Arc<Context>) {
 }
 
 /// Exports all entries that are stored by now.
-pub async fn flush(context: &Context) -> Result<()> {
+pub(crate) async fn flush(context: &Context) -> Result<()> {
     let _turn = context.exporter.turn.lock().await;
     let progress =
         "SELECT exported_seq, (SELECT coalesce(max(seq), 0) FROM run_logs) FROM log_export";
@@ -128,7 +128,7 @@ async fn export_batch(context: &Context) -> Result<Option<i64>> {
 }
 
 /// Deletes old entries from Postgres, if they have been exported, and older ones from the table.
-pub async fn expire(context: &Context) -> Result<()> {
+pub(crate) async fn expire(context: &Context) -> Result<()> {
     let delete = "DELETE FROM run_logs
         WHERE seq IN (SELECT seq FROM run_logs, log_export WHERE seq <= exported_seq ORDER BY seq LIMIT $1)
         AND time < now() - make_interval(days => $2)";

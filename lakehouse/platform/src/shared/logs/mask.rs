@@ -10,25 +10,25 @@ const MASK: &str = "***";
 /// Every token is longer, since its ID and its authentication tag alone take this much in Base64.
 const TOKEN_BYTES_MIN: usize = 64;
 
-pub struct Mask {
+pub(crate) struct Mask {
     /// The spellings of the secrets. None has a line break.
     patterns: Vec<String>,
 }
 
 impl Mask {
-    pub fn new(secrets: &[String]) -> Mask {
+    pub(crate) fn new(secrets: &[String]) -> Mask {
         let mut patterns: Vec<_> = secrets.iter().flat_map(|secret| spellings(secret)).collect();
         patterns.dedup();
         Mask { patterns }
     }
 
     /// The length of the longest spelling of a secret.
-    pub fn pattern_bytes_max(&self) -> usize {
+    pub(crate) fn pattern_bytes_max(&self) -> usize {
         self.patterns.iter().map(String::len).max().unwrap_or_default()
     }
 
     /// The start of `text`, in which one mask replaces each stretch of secrets, even if they overlap.
-    pub fn apply(&self, text: &str, bytes_max: usize) -> String {
+    pub(crate) fn apply(&self, text: &str, bytes_max: usize) -> String {
         let cut = text.floor_char_boundary(bytes_max);
         let matches = self.patterns.iter().flat_map(|pattern| text.match_indices(pattern));
         let mut spans: Vec<_> = matches.map(|(start, found)| start..start + found.len()).collect();

@@ -35,7 +35,7 @@ struct Page {
     next: i64,
 }
 
-pub fn routes() -> Router<Arc<Context>> {
+pub(crate) fn routes() -> Router<Arc<Context>> {
     Router::new().route("/v1/logs", get(list)).route("/v1/logs/flush", post(flush))
 }
 

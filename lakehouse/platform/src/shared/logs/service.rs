@@ -32,7 +32,7 @@ const DRAIN_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The entries that Postgres does not have yet.
 #[derive(Default)]
-pub struct Backlog {
+pub(crate) struct Backlog {
     waiting: Mutex<Waiting>,
     added: Notify,
 }
@@ -47,7 +47,7 @@ struct Waiting {
 
 /// Where one replica or database server writes its entries. Clones share its limits.
 #[derive(Clone)]
-pub struct ServiceLog(Arc<Source>);
+pub(crate) struct ServiceLog(Arc<Source>);
 
 struct Source {
     context: Arc<Context>,
@@ -74,7 +74,7 @@ impl Printed {
 }
 
 impl ServiceLog {
-    pub fn new(
+    pub(crate) fn new(
         context: &Arc<Context>,
         deployment: &str,
         instance: &str,
@@ -90,7 +90,7 @@ impl ServiceLog {
     }
 
     /// Adds a line that the program has printed.
-    pub fn line(&self, line: &str) {
+    pub(crate) fn line(&self, line: &str) {
         let mut printed = lock(&self.0.printed);
         if !line.trim().is_empty() {
             printed.last_lines.rotate_left(1);
@@ -118,7 +118,7 @@ impl ServiceLog {
     }
 
     /// Adds an entry of the platform.
-    pub fn write(&self, kind: Kind, message: &str) {
+    pub(crate) fn write(&self, kind: Kind, message: &str) {
         let Source { context, deployment, instance, mask, .. } = &*self.0;
         let row = json!({
             "deployment": deployment,
@@ -133,13 +133,13 @@ impl ServiceLog {
     }
 
     /// A function that writes warnings.
-    pub fn warner(&self) -> impl Fn(&str) + use<> {
+    pub(crate) fn warner(&self) -> impl Fn(&str) + use<> {
         let log = self.clone();
         move |message| log.write(Kind::Warning, message)
     }
 
     /// The program's last lines with text, oldest first, even if the log had no room for them.
-    pub fn last_lines(&self) -> Vec<String> {
+    pub(crate) fn last_lines(&self) -> Vec<String> {
         let printed = lock(&self.0.printed);
         let lines = printed.last_lines.iter().filter(|it| !it.is_empty());
         lines.map(|line| self.0.mask.apply(line, QUOTED_BYTES_MAX)).collect()
@@ -178,7 +178,7 @@ impl Backlog {
 }
 
 /// Stores entries until `services` has ended, and then the last ones.
-pub async fn store_during(context: Arc<Context>, services: impl Future<Output = ()>) {
+pub(crate) async fn store_during(context: Arc<Context>, services: impl Future<Output = ()>) {
     let store = async {
         loop {
             context.backlog.added.notified().await;

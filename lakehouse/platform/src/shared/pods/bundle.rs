@@ -20,7 +20,7 @@ const RETRY_TIME_MAX: Duration = Duration::from_secs(15);
 
 /// Where a bundle is, with credentials for its folder.
 #[derive(Serialize, Deserialize)]
-pub struct Bundle {
+pub(crate) struct Bundle {
     pub endpoint: String,
     pub bucket: String,
     pub key: String,
@@ -33,7 +33,7 @@ pub struct Bundle {
 
 impl Bundle {
     /// Has the bundle that a Pod starts with, as JSON.
-    pub const VARIABLE: &str = "NILAS_BUNDLE";
+    pub(crate) const VARIABLE: &str = "NILAS_BUNDLE";
 
     pub(super) fn from_variable() -> Result<Option<Bundle>, &'static str> {
         let bundle = std::env::var(Self::VARIABLE).ok().map(|json| serde_json::from_str(&json));
@@ -41,7 +41,7 @@ impl Bundle {
     }
 
     /// Writes a directory as a bundle. Links stay links, as npm needs them.
-    pub fn pack<W: Write>(directory: &Path, into: W) -> io::Result<W> {
+    pub(crate) fn pack<W: Write>(directory: &Path, into: W) -> io::Result<W> {
         let mut builder = tar::Builder::new(into);
         builder.follow_symlinks(false);
         builder.append_dir_all("", directory)?;
@@ -80,7 +80,7 @@ impl Bundle {
     }
 
     /// Stores [`INSIDE`] as the bundle.
-    pub async fn upload(&self) -> Result<(), BoxError> {
+    pub(crate) async fn upload(&self) -> Result<(), BoxError> {
         let packed = Self::pack(Path::new(INSIDE), BufWriter::new(temporary_file()?))?;
         let mut file = packed.into_inner()?;
         file.rewind()?;

@@ -26,7 +26,7 @@ struct Found {
 }
 
 /// Deletes left-over runs at the start, and whenever a lease has expired.
-pub async fn run(context: Arc<Context>) {
+pub(crate) async fn run(context: Arc<Context>) {
     if context.platform.settings.kubernetes_namespace.is_none() {
         return;
     }
@@ -46,7 +46,7 @@ pub async fn run(context: Arc<Context>) {
 }
 
 /// Deletes the replicas and databases of earlier leaders.
-pub async fn serve(context: &Context, term: &CancellationToken) {
+pub(crate) async fn serve(context: &Context, term: &CancellationToken) {
     if context.platform.settings.kubernetes_namespace.is_none() {
         return;
     }
@@ -59,7 +59,7 @@ pub async fn serve(context: &Context, term: &CancellationToken) {
 }
 
 /// Keeps a deployment within its `concurrency`, which counts only the runs that are live in Postgres.
-pub async fn await_runs(context: &Context, deployment: &str) {
+pub(crate) async fn await_runs(context: &Context, deployment: &str) {
     let wait = async {
         while delete_runs(context, Some(deployment)).await.is_ok_and(|it| it.left_over > 0) {
             sleep(WAIT_STEP).await;

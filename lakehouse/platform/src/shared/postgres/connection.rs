@@ -35,7 +35,7 @@ pub(super) struct Target {
 
 impl Target {
     /// Reads the certificates that the string names. No error quotes the string.
-    pub fn parse(text: &str) -> Result<Target, String> {
+    pub(crate) fn parse(text: &str) -> Result<Target, String> {
         let parsed = text.parse::<ConnectionString>();
         let string =
             parsed.map_err(|it| format!("platform.postgres has {}; {}", it.problem, it.cure))?;

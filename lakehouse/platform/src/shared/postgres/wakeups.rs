@@ -13,7 +13,7 @@ impl Wakeups {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn subscribe(&self, topic: &str) -> Wakeup {
+    pub(crate) fn subscribe(&self, topic: &str) -> Wakeup {
         let mut topics = self.topics();
         if !topics.contains_key(topic) {
             // Clients choose some topics, so the map is bounded by dropping those without a subscriber.
@@ -22,13 +22,13 @@ impl Wakeups {
         Wakeup(topics.entry(topic.to_owned()).or_default().subscribe())
     }
 
-    pub fn wake(&self, topic: &str) {
+    pub(crate) fn wake(&self, topic: &str) {
         if let Some(sender) = self.topics().get(topic) {
             sender.send_replace(());
         }
     }
 
-    pub fn wake_all(&self) {
+    pub(crate) fn wake_all(&self) {
         self.topics().values().for_each(|sender| sender.send_replace(()));
     }
 }
@@ -39,14 +39,14 @@ pub(crate) struct Wakeup(watch::Receiver<()>);
 
 impl Wakeup {
     /// Waits until the topic has been notified, or Postgres reconnected, since the last call. It can be cancelled safely.
-    pub async fn changed(&mut self) {
+    pub(crate) async fn changed(&mut self) {
         if self.0.changed().await.is_err() {
             std::future::pending().await
         }
     }
 
     /// The same without waiting: whether that has happened.
-    pub fn take(&mut self) -> bool {
+    pub(crate) fn take(&mut self) -> bool {
         self.0.borrow_and_update().has_changed()
     }
 }

@@ -48,7 +48,7 @@ const SOCKET_MODES: [(&str, WebSockets); 2] =
 
 /// An HTTP service that starts on its first request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Container {
+pub(crate) struct Container {
     /// The registry pins its digest. Without one, the record's `main` runs like a worker's code.
     pub image: Option<Image>,
     /// With `main`, the SHA-256 of the code without `deployment.toml`. The registry fills it in.
@@ -83,7 +83,7 @@ pub struct Container {
 /// How many instances a container can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Shape {
+pub(crate) enum Shape {
     /// As many as its requests need.
     Stateless,
     /// Never more than one.
@@ -93,7 +93,7 @@ pub enum Shape {
 /// What happens to the memory of an idle instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum OnIdle {
+pub(crate) enum OnIdle {
     /// It is kept for the next request.
     Suspend,
     /// It is discarded.
@@ -103,7 +103,7 @@ pub enum OnIdle {
 /// Who holds a client's WebSocket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum WebSockets {
+pub(crate) enum WebSockets {
     /// A replica, which keeps running for it.
     Proxy,
     /// The gateway, which posts its messages to the container.
@@ -112,7 +112,7 @@ pub enum WebSockets {
 
 impl Container {
     /// How long it keeps running without a request.
-    pub fn idle(&self) -> Duration {
+    pub(crate) fn idle(&self) -> Duration {
         Duration::from_millis(self.idle_ms)
     }
 }

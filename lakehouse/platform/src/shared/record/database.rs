@@ -9,7 +9,7 @@ use crate::shared::id::random_id;
 
 /// A Postgres server that sleeps when idle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Database {
+pub(crate) struct Database {
     /// 32 hexadecimal digits that name the data directory and the archive. A name can be reused, but an ID cannot.
     pub id: String,
     /// Starts at 1, and rises with each recovery. A data directory of another generation is never started.
@@ -27,7 +27,7 @@ pub struct Database {
 /// Where streamed WAL has to be before a commit is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Durability {
+pub(crate) enum Durability {
     /// On the disk of one node.
     Local,
     /// On the disks of one node more than the cluster tolerates losing, and of at least two.
@@ -35,28 +35,28 @@ pub enum Durability {
 }
 
 impl Database {
-    pub fn new_id() -> String {
+    pub(crate) fn new_id() -> String {
         random_id()
     }
 
     /// The durability that the user has chosen.
-    pub fn chosen_durability(&self) -> Option<Durability> {
+    pub(crate) fn chosen_durability(&self) -> Option<Durability> {
         (!self.follows_cluster).then_some(self.durability)
     }
 
     /// How long a session, and the server, may be unused.
-    pub fn idle(&self) -> Duration {
+    pub(crate) fn idle(&self) -> Duration {
         Duration::from_millis(self.idle_ms)
     }
 
-    pub fn retention(&self) -> Duration {
+    pub(crate) fn retention(&self) -> Duration {
         Duration::from_millis(self.retention_ms)
     }
 }
 
 impl Record {
     /// Panics if the record is of another kind.
-    pub fn database(&self) -> &Database {
+    pub(crate) fn database(&self) -> &Database {
         self.database.as_ref().expect("the record is that of a database")
     }
 }

@@ -17,18 +17,18 @@ pub(super) type Result<T> = std::result::Result<T, RecordError>;
 /// What is wrong with a record, and where.
 #[derive(Debug, thiserror::Error)]
 #[error("{FILE_NAME}:{line}: {message}")]
-pub struct RecordError {
+pub(crate) struct RecordError {
     line: usize,
     message: String,
 }
 
 /// The line of each key and list item, by a path such as `grants.read.0`.
 #[derive(Debug, Default)]
-pub struct Lines(BTreeMap<String, usize>);
+pub(crate) struct Lines(BTreeMap<String, usize>);
 
 impl Lines {
     /// An error at the line of `path`.
-    pub fn error(&self, path: &str, message: impl Display) -> RecordError {
+    pub(crate) fn error(&self, path: &str, message: impl Display) -> RecordError {
         RecordError { line: self.0.get(path).copied().unwrap_or(1), message: message.to_string() }
     }
 }

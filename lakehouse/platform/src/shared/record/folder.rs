@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::document::{Entry, Result};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Folder {
+pub(crate) struct Folder {
     pub bucket: String,
     /// Ends with a slash, or is empty for the whole bucket.
     pub prefix: String,
@@ -25,7 +25,7 @@ impl Folder {
     }
 
     /// Whether either folder is within the other.
-    pub fn overlaps(&self, other: &Folder) -> bool {
+    pub(crate) fn overlaps(&self, other: &Folder) -> bool {
         self.bucket == other.bucket
             && (self.prefix.starts_with(&other.prefix) || other.prefix.starts_with(&self.prefix))
     }

@@ -21,7 +21,7 @@ const MODES: [(&str, OutputMode); 4] = [
 
 /// A table to which the platform commits a run's rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Output {
+pub(crate) struct Output {
     pub table: TableName,
     /// SQL column definitions. Without any, the table has to exist.
     pub columns: Vec<String>,
@@ -44,7 +44,7 @@ pub struct Output {
 /// Which rows of the table a run's rows replace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum OutputMode {
+pub(crate) enum OutputMode {
     /// None.
     #[default]
     Append,

@@ -48,7 +48,7 @@ const RESERVED_VARIABLES: [&str; 4] =
     ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_ENDPOINT_URL"];
 
 /// The record in a file's content, and the lines of its keys for later errors.
-pub fn parse(bytes: &[u8]) -> Result<(Record, Lines)> {
+pub(crate) fn parse(bytes: &[u8]) -> Result<(Record, Lines)> {
     let unreadable = |cause| Lines::default().error("", format!("cannot read the file: {cause}"));
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(unreadable(format!("it is longer than {FILE_BYTES_MAX} bytes")));

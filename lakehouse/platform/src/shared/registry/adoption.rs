@@ -20,11 +20,11 @@ use crate::shared::record::{OutputMode, Record, Trigger};
 use crate::shared::tables::{TableName, Tables};
 
 /// The start of a position's property. The position name, a dot and the source follow.
-pub const POSITION_PREFIX: &str = "nilas.position.";
+pub(crate) const POSITION_PREFIX: &str = "nilas.position.";
 /// The same for a schedule's position. Only the position name follows.
-pub const INTERVALS_PREFIX: &str = "nilas.intervals.";
+pub(crate) const INTERVALS_PREFIX: &str = "nilas.intervals.";
 /// All schedules are one source. No queue or table has this name.
-pub const SCHEDULE: &str = "@schedule";
+pub(crate) const SCHEDULE: &str = "@schedule";
 /// The newest revision of each worker, the most recent first.
 const WORKERS: &str = "SELECT document FROM (
         SELECT DISTINCT ON (position_name) sequence, document FROM revisions WHERE position_name IS NOT NULL
@@ -32,7 +32,7 @@ const WORKERS: &str = "SELECT document FROM (
     ) AS newest ORDER BY sequence DESC";
 
 /// What a worker can have a position in, by the names in the positions' properties.
-pub fn sources(record: &Record) -> BTreeSet<String> {
+pub(crate) fn sources(record: &Record) -> BTreeSet<String> {
     let name = |trigger: &Trigger| match trigger {
         Trigger::Cron(_) => Some(SCHEDULE.to_owned()),
         Trigger::Queue { queue, .. } => Some(queue.clone()),
@@ -55,7 +55,7 @@ fn parse_property(name: &str) -> Option<(&str, &str)> {
 }
 
 /// The name and value of a position in `source` whose worker no longer writes `table` from there.
-pub async fn find_abandoned<'a>(
+pub(crate) async fn find_abandoned<'a>(
     context: &Context,
     table: &TableName,
     properties: &'a BTreeMap<String, String>,

@@ -33,7 +33,7 @@ pub(super) async fn files_digest(archive: &Archive) -> Result<String> {
 }
 
 /// Whether two revisions have the same files, apart from the record and the name of the main file. Lost code differs.
-pub async fn is_same_program(
+pub(crate) async fn is_same_program(
     platform: &Platform,
     one: &Revision,
     other: &Revision,
@@ -81,7 +81,7 @@ pub(super) async fn require(platform: &Platform, sha256: &str) -> Result<()> {
 }
 
 /// Writes the code into a directory that is empty or missing.
-pub async fn unpack(platform: &Platform, sha256: &str, into: &Path) -> Result<()> {
+pub(crate) async fn unpack(platform: &Platform, sha256: &str, into: &Path) -> Result<()> {
     let archive = fetch(platform, sha256).await?;
     let directory = into.to_owned();
     let unpack =

@@ -12,12 +12,12 @@ use crate::shared::error::{ErrorKind, Result};
 use crate::shared::record::Record;
 
 /// Only the error `Unavailable` leaves it unknown whether the revision exists.
-pub async fn create(context: &Arc<Context>, record: &Record, author: &str) -> Result<()> {
+pub(crate) async fn create(context: &Arc<Context>, record: &Record, author: &str) -> Result<()> {
     apply(context, Action::Deploy, record, author).await
 }
 
 /// Returns the record with its new generation.
-pub async fn recover(
+pub(crate) async fn recover(
     context: &Arc<Context>,
     record: &Record,
     generation: u64,
@@ -29,27 +29,27 @@ pub async fn recover(
     Ok(record)
 }
 
-pub async fn alter(context: &Arc<Context>, record: &Record, author: &str) -> Result<()> {
+pub(crate) async fn alter(context: &Arc<Context>, record: &Record, author: &str) -> Result<()> {
     let change = Change::AlterDatabase(Box::new(record.clone()));
     journal::apply(Arc::clone(context), change, author.to_owned()).await.map(drop)
 }
 
-pub async fn delete(context: &Arc<Context>, record: &Record, author: &str) -> Result<()> {
+pub(crate) async fn delete(context: &Arc<Context>, record: &Record, author: &str) -> Result<()> {
     apply(context, Action::Undeploy, record, author).await
 }
 
 /// Fails if [`create`] would be refused now.
-pub async fn check_create(context: &Context, record: &Record) -> Result<()> {
+pub(crate) async fn check_create(context: &Context, record: &Record) -> Result<()> {
     check(&context.database.client().await?, Action::Deploy, record).await
 }
 
 /// Fails if [`delete`] would be refused now.
-pub async fn check_delete(context: &Context, record: &Record) -> Result<()> {
+pub(crate) async fn check_delete(context: &Context, record: &Record) -> Result<()> {
     check(&context.database.client().await?, Action::Undeploy, record).await
 }
 
 /// Every deletion, also of names that are in use again. The newest is first.
-pub async fn deleted(context: &Context) -> Result<Vec<Revision>> {
+pub(crate) async fn deleted(context: &Context) -> Result<Vec<Revision>> {
     let sql = "SELECT document FROM revisions WHERE document->>'state' = 'undeployed'
         AND document->'record'->>'kind' = 'database' ORDER BY sequence DESC";
     revision::select(&context.database.client().await?, sql, &[]).await

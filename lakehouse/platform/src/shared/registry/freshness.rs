@@ -16,15 +16,15 @@ const RETRY: Duration = Duration::from_millis(500);
 
 /// The database's latest epoch in which it had all revisions.
 #[derive(Default)]
-pub struct Freshness(watch::Sender<Option<u64>>);
+pub(crate) struct Freshness(watch::Sender<Option<u64>>);
 
 impl Freshness {
-    pub fn is_confirmed(&self, epoch: u64) -> bool {
+    pub(crate) fn is_confirmed(&self, epoch: u64) -> bool {
         *self.0.borrow() == Some(epoch)
     }
 
     /// Changes with each confirmation.
-    pub fn subscribe(&self) -> watch::Receiver<Option<u64>> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Option<u64>> {
         self.0.subscribe()
     }
 

@@ -41,11 +41,11 @@ const ROUNDS_MAX: usize = 6;
 const TURN_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Puts a revision into effect, in the transaction that stores it. The flag says that its earlier jobs were lost.
-pub type Activate =
+pub(crate) type Activate =
     for<'a> fn(&'a Transaction<'a>, &'a Revision, bool) -> BoxFuture<'a, Result<()>>;
 
 /// What one process knows about the registry.
-pub struct Journal {
+pub(crate) struct Journal {
     activate: Activate,
     /// Changes take turns, so that those that wait hold no connection.
     turn: Mutex<()>,
@@ -55,7 +55,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    pub fn new(activate: Activate) -> Journal {
+    pub(crate) fn new(activate: Activate) -> Journal {
         Journal {
             activate,
             turn: Mutex::default(),
@@ -106,7 +106,7 @@ impl Applied {
 }
 
 /// Brings Postgres up to date at the start, after each reconnect and after a change with an unknown outcome.
-pub async fn recover(context: Arc<Context>) {
+pub(crate) async fn recover(context: Arc<Context>) {
     let step = || async {
         context.journal.is_compared.store(false, Ordering::Relaxed);
         let compared = compare(&context).await;
@@ -123,7 +123,7 @@ pub async fn recover(context: Arc<Context>) {
 
 /// Fails while Postgres may be a new database whose deployments have not returned. An event would find no
 /// subscriber there, and be lost.
-pub async fn require_restored(context: &Context) -> Result<()> {
+pub(crate) async fn require_restored(context: &Context) -> Result<()> {
     if context.journal.is_compared.load(Ordering::Relaxed) {
         return Ok(());
     }

@@ -117,7 +117,11 @@ fn check_mode(output: &Output, columns: &Columns) -> Result<(), (&'static str, S
 }
 
 /// Gives an existing table the declared columns, if the output allows that, and the declared partitioning.
-pub async fn extend_table(tables: &Tables, table: &TableName, output: &Output) -> Result<()> {
+pub(crate) async fn extend_table(
+    tables: &Tables,
+    table: &TableName,
+    output: &Output,
+) -> Result<()> {
     let alter = format!("ALTER TABLE {}", table.sql());
     if output.new_columns {
         let present = describe(tables, table).await?;

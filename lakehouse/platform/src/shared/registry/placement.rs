@@ -5,7 +5,10 @@ use crate::shared::services::capacity::Resources;
 use crate::shared::{Context, credentials, pods, runner};
 
 /// The error has the key of the record to change, and the cause.
-pub fn check_placement(context: &Context, record: &Record) -> Result<(), (&'static str, String)> {
+pub(crate) fn check_placement(
+    context: &Context,
+    record: &Record,
+) -> Result<(), (&'static str, String)> {
     match record.placement {
         Placement::Local => {
             context.runner.check_local().map_err(|cause| ("placement", cause))?;

@@ -15,7 +15,7 @@ use crate::shared::{Context, runner};
 const SCRIPT_ENDINGS: [&str; 4] = [".py", ".js", ".mjs", ".cjs"];
 
 /// A deployment that can run once its output tables exist.
-pub struct Prepared {
+pub(crate) struct Prepared {
     pub record: Record,
     /// The SHA-256 of the stored archive.
     pub code: String,
@@ -29,21 +29,21 @@ impl From<RecordError> for ApiError {
 }
 
 /// A deployment that has passed the checks. Nothing of it is stored yet.
-pub struct Upload {
+pub(crate) struct Upload {
     pub record: Record,
     pub(super) lines: Lines,
     archive: Archive,
 }
 
 impl Upload {
-    pub async fn read(context: &Context, tar: Bytes) -> Result<Upload> {
+    pub(crate) async fn read(context: &Context, tar: Bytes) -> Result<Upload> {
         let archive = Archive::read(&tar).map_err(|cause| ErrorKind::InvalidInput.error(cause))?;
         let (record, lines) = check(context, &archive).await?;
         Ok(Upload { record, lines, archive })
     }
 
     /// Stores the archive. It creates no table and no revision.
-    pub async fn store(self, context: &Context) -> Result<Prepared> {
+    pub(crate) async fn store(self, context: &Context) -> Result<Prepared> {
         let Upload { record, lines, archive } = self;
         Ok(Prepared { record, code: code::store(&context.platform, archive).await?, lines })
     }

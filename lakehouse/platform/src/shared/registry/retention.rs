@@ -34,7 +34,7 @@ const KEPT: &str = "
         FROM uses GROUP BY name, code)
     SELECT code FROM versions WHERE rank <= $1 OR replaced_at > now() - make_interval(days => $2)";
 
-pub async fn remove_unused_code(context: &Context) {
+pub(crate) async fn remove_unused_code(context: &Context) {
     if context.platform.settings.maintenance
         && let Err(error) = remove_all(context).await
     {

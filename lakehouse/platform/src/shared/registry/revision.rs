@@ -19,7 +19,7 @@ const HISTORY_MAX: i64 = 1000;
 
 /// The whole state of a deployment after one change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Revision {
+pub(crate) struct Revision {
     /// Counts the changes of all deployments, from 1.
     pub sequence: i64,
     pub name: String,
@@ -37,7 +37,7 @@ pub struct Revision {
 
 /// What a job needs of its deployment.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Deployed {
+pub(crate) struct Deployed {
     pub record: Record,
     /// The SHA-256 of the archive.
     pub code: String,
@@ -46,7 +46,7 @@ pub struct Deployed {
 impl Revision {
     /// A digest of all that is fixed when a container's instance starts. An instance or a snapshot can serve every
     /// revision with the same key. Snapshots are stored under it, so it must not change between releases.
-    pub fn instance_key(&self) -> String {
+    pub(crate) fn instance_key(&self) -> String {
         let Record { main, placement, network, secrets, env, grants, .. } = &self.record;
         let container = self.record.container.as_ref().map(|container| {
             let Container { image, files, command, port, shape, writable, volume, .. } = container;
@@ -71,7 +71,7 @@ impl Revision {
     }
 
     /// The host name and port in a container's URL.
-    pub fn host(&self, platform: &Platform) -> String {
+    pub(crate) fn host(&self, platform: &Platform) -> String {
         let (host, port) = platform.advertised(platform.settings.gateway_listen);
         let is_address = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
         let domain = if is_address { "localhost" } else { &host };
@@ -90,7 +90,7 @@ impl Revision {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Action {
+pub(crate) enum Action {
     Deploy,
     Pause,
     Resume,
@@ -102,7 +102,7 @@ pub enum Action {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum State {
+pub(crate) enum State {
     Active,
     Paused,
     Undeployed,
@@ -115,13 +115,13 @@ pub(super) async fn latest(client: &impl GenericClient, name: &str) -> Result<Op
 }
 
 /// The newest revision of a name that is deployed.
-pub async fn live(client: &impl GenericClient, name: &str) -> Result<Revision> {
+pub(crate) async fn live(client: &impl GenericClient, name: &str) -> Result<Revision> {
     let latest = latest(client, name).await?;
     latest.filter(|it| it.state != State::Undeployed).ok_or_else(|| not_deployed(name))
 }
 
 /// The same for all names, in their order.
-pub async fn all_live(client: &impl GenericClient) -> Result<Vec<Revision>> {
+pub(crate) async fn all_live(client: &impl GenericClient) -> Result<Vec<Revision>> {
     let sql = "SELECT document FROM latest_revisions WHERE document->>'state' <> 'undeployed' ORDER BY name";
     select(client, sql, &[]).await
 }
@@ -137,7 +137,7 @@ pub(super) async fn latest_after(
 }
 
 /// Whether a container of this name is deployed.
-pub async fn is_container(client: &impl GenericClient, name: &str) -> Result<bool> {
+pub(crate) async fn is_container(client: &impl GenericClient, name: &str) -> Result<bool> {
     let latest = latest(client, name).await?;
     Ok(latest.is_some_and(|it| it.state != State::Undeployed && it.record.kind == Kind::Container))
 }

@@ -21,7 +21,7 @@ use crate::shared::{Context, pods};
 const REGION: &str = "us-east-1";
 
 /// What one run or replica is given.
-pub struct Access {
+pub(crate) struct Access {
     /// They have the credentials only as `NILAS_TOKEN`.
     pub variables: BTreeMap<String, String>,
     /// Values that must not appear in the log.
@@ -33,7 +33,7 @@ pub struct Access {
 
 impl Access {
     /// `proxy` is a URL that replaces those of `nilas-query` and the platform.
-    pub async fn new(
+    pub(crate) async fn new(
         context: &Context,
         record: &Record,
         key: &SigningKey,
@@ -80,18 +80,18 @@ impl Access {
     }
 
     /// Adds the variables in which AWS SDKs look first for credentials. They never renew these.
-    pub fn set_aws_key(&mut self, key: &SigningKey) {
+    pub(crate) fn set_aws_key(&mut self, key: &SigningKey) {
         self.set("AWS_ACCESS_KEY_ID", &key.access_key);
         self.set("AWS_SECRET_ACCESS_KEY", &key.secret_key);
         self.set("AWS_SESSION_TOKEN", key.session_token.as_deref().unwrap_or_default());
     }
 
-    pub fn set(&mut self, variable: &str, value: impl Into<String>) {
+    pub(crate) fn set(&mut self, variable: &str, value: impl Into<String>) {
         self.variables.insert(variable.to_owned(), value.into());
     }
 
     /// Gives a sandbox the record's limits and network.
-    pub fn confine(&self, record: &Record, spec: &mut Spec) {
+    pub(crate) fn confine(&self, record: &Record, spec: &mut Spec) {
         spec.memory_bytes = record.memory_bytes;
         spec.cpu = record.cpu;
         spec.has_host_network = record.network == Network::Host;
@@ -101,7 +101,7 @@ impl Access {
 }
 
 /// The tables that a record may use.
-pub fn table_modes(record: &Record) -> BTreeMap<&TableName, Mode> {
+pub(crate) fn table_modes(record: &Record) -> BTreeMap<&TableName, Mode> {
     let mut modes: BTreeMap<_, _> =
         record.grants.read.iter().map(|name| (name, Mode::ReadOnly)).collect();
     modes.extend(record.written_tables().map(|name| (name, Mode::ReadWrite)));
@@ -109,7 +109,7 @@ pub fn table_modes(record: &Record) -> BTreeMap<&TableName, Mode> {
 }
 
 /// The folders that a record may use. None may reach the platform's objects or the tables, which have their own grants.
-pub fn file_grants(context: &Context, record: &Record) -> Result<Vec<PrefixGrant>> {
+pub(crate) fn file_grants(context: &Context, record: &Record) -> Result<Vec<PrefixGrant>> {
     let storage = &context.platform.storage;
     let managed = ["_nilas", "tables"].map(|name| Folder {
         bucket: storage.bucket().to_owned(),
@@ -132,7 +132,7 @@ pub fn file_grants(context: &Context, record: &Record) -> Result<Vec<PrefixGrant
 
 /// Scoped credentials for these tables and files. Their locations are looked up each time, since a
 /// table that is dropped and created again has another.
-pub async fn credentials(
+pub(crate) async fn credentials(
     context: &Context,
     modes: BTreeMap<&TableName, Mode>,
     files: Vec<PrefixGrant>,
@@ -155,7 +155,7 @@ pub async fn credentials(
 }
 
 /// The same for tables that have been looked up.
-pub fn credentials_for(
+pub(crate) fn credentials_for(
     context: &Context,
     tables: Vec<(Table, Mode)>,
     files: Vec<PrefixGrant>,
@@ -176,7 +176,7 @@ pub fn credentials_for(
 }
 
 /// Scoped credentials for these folders.
-pub fn issue(
+pub(crate) fn issue(
     context: &Context,
     grants: Vec<PrefixGrant>,
     subject: &str,
@@ -207,7 +207,7 @@ pub(super) fn share_file(spec: &mut Spec, path: &str) -> Option<String> {
     Some(path.display().to_string())
 }
 
-pub fn host_and_port(url: &str) -> Option<(String, u16)> {
+pub(crate) fn host_and_port(url: &str) -> Option<(String, u16)> {
     let url: Uri = url.parse().ok()?;
     let default_port = if url.scheme_str() == Some("https") { 443 } else { 80 };
     Some((url.host()?.to_owned(), url.port_u16().unwrap_or(default_port)))

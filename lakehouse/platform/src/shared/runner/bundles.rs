@@ -126,7 +126,7 @@ fn start_with(bundle: &Bundle, spec: &mut Spec) {
 }
 
 /// Deletes the entries from before `cutoff` that none of the `kept` archives uses. A run builds what it misses.
-pub async fn remove_unused_bundles(
+pub(crate) async fn remove_unused_bundles(
     platform: &Platform,
     kept: &BTreeSet<String>,
     cutoff: Timestamp,
@@ -197,9 +197,11 @@ impl<'a> Entry<'a> {
         owner: &Options,
     ) -> Result<(), Failure> {
         let record = &self.program.deployed.record;
-        let mut spec = Spec::default();
-        spec.name = format!("install/{}/{}", record.name, uuid::Uuid::new_v4());
-        spec.pod = owner.clone();
+        let mut spec = Spec {
+            name: format!("install/{}/{}", record.name, uuid::Uuid::new_v4()),
+            pod: owner.clone(),
+            ..Spec::default()
+        };
         spec.pod.role = Role::Install;
         spec.pod.has_public_egress = true;
         // Its limits are high, and it must fit wherever the deployment does.

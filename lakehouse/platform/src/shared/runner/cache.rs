@@ -17,7 +17,7 @@ use crate::shared::harness::Failure;
 use crate::shared::{registry, sdk};
 
 /// Where a sandbox has the entry.
-pub const INSIDE: &str = "/nilas/worker";
+pub(crate) const INSIDE: &str = "/nilas/worker";
 /// The subdirectory with the deployment's files.
 pub(super) const CODE: &str = "code";
 /// The subdirectory with Python packages. Node's are within [`CODE`].

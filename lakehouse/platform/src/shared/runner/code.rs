@@ -15,7 +15,7 @@ use crate::shared::sdk;
 const NODE_ENTRY: &str = "node_modules/nilas/src/run.js";
 
 /// Code that is ready to run. All paths are as the sandbox sees them.
-pub struct Code {
+pub(crate) struct Code {
     /// Has the layout of a cache entry.
     root: PathBuf,
     main: String,
@@ -33,7 +33,7 @@ enum Interpreter {
 
 impl Program<'_> {
     /// Fetches the code and installs its packages, unless they are cached. The result must outlive the sandbox.
-    pub async fn add_code(&self, spec: &mut Spec) -> Result<Code, Failure> {
+    pub(crate) async fn add_code(&self, spec: &mut Spec) -> Result<Code, Failure> {
         let (runner, record) = (&self.context.runner, &self.deployed.record);
         let (root, lock, runtimes) = if record.placement == Placement::Kubernetes {
             Box::pin(bundles::add_to(self, spec)).await?;
@@ -63,23 +63,23 @@ impl Program<'_> {
 }
 
 /// A `PATH` on which the programs of the packages in the entry `root` come before those of `system`.
-pub fn search_path(root: &Path, system: &str) -> String {
+pub(crate) fn search_path(root: &Path, system: &str) -> String {
     format!("{0}/{PACKAGES}/bin:{0}/{CODE}/node_modules/.bin:{system}", root.display())
 }
 
 impl Code {
     /// The working directory.
-    pub fn directory(&self) -> PathBuf {
+    pub(crate) fn directory(&self) -> PathBuf {
         self.root.join(CODE)
     }
 
     /// The path of [`sdk::AWS_CONFIG`].
-    pub fn aws_config(&self) -> String {
+    pub(crate) fn aws_config(&self) -> String {
         self.root.join(sdk::AWS_CONFIG).display().to_string()
     }
 
     /// The program and arguments with which the SDK calls the `worker` function of `main`.
-    pub fn worker_command(&self) -> (PathBuf, Vec<String>) {
+    pub(crate) fn worker_command(&self) -> (PathBuf, Vec<String>) {
         let main = self.main.clone();
         match &self.interpreter {
             Some(Interpreter::Python(python)) => {
@@ -93,7 +93,7 @@ impl Code {
     }
 
     /// The command that runs `main` as a program of its own.
-    pub fn server_command(&self) -> Vec<String> {
+    pub(crate) fn server_command(&self) -> Vec<String> {
         match &self.interpreter {
             Some(Interpreter::Python(program) | Interpreter::Node(program)) => {
                 vec![program.display().to_string(), self.main.clone()]

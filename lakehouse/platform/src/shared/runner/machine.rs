@@ -112,7 +112,7 @@ fn private_paths(settings: &Settings) -> Vec<PathBuf> {
     paths
 }
 
-pub fn routes() -> Router<Arc<Context>> {
+pub(crate) fn routes() -> Router<Arc<Context>> {
     Router::new().route("/v1/sandbox", get(report))
 }
 

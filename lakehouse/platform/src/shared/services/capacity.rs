@@ -17,32 +17,32 @@ use crate::shared::Context;
 use crate::shared::record::{Placement, Record};
 
 /// For the log of a run or replica.
-pub const WAITING_FOR_ROOM: &str =
+pub(crate) const WAITING_FOR_ROOM: &str =
     "waiting for room within platform.memory_max and platform.cpu_max";
 
 /// An amount of memory and CPU.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Resources {
+pub(crate) struct Resources {
     pub memory_bytes: u64,
     pub millicores: u64,
 }
 
 impl Resources {
     /// `cpu` is in cores.
-    pub fn new(memory_bytes: u64, cpu: f64) -> Resources {
+    pub(crate) fn new(memory_bytes: u64, cpu: f64) -> Resources {
         Resources { memory_bytes, millicores: (cpu * 1000.0).round() as u64 }
     }
 
     /// The record's ceilings.
-    pub fn of(record: &Record) -> Resources {
+    pub(crate) fn of(record: &Record) -> Resources {
         Resources::new(record.memory_bytes, record.cpu)
     }
 
-    pub fn cpu(self) -> f64 {
+    pub(crate) fn cpu(self) -> f64 {
         self.millicores as f64 / 1000.0
     }
 
-    pub fn fits_in(self, limit: Resources) -> bool {
+    pub(crate) fn fits_in(self, limit: Resources) -> bool {
         self.memory_bytes <= limit.memory_bytes && self.millicores <= limit.millicores
     }
 }
@@ -72,7 +72,7 @@ impl Sub for Resources {
 
 /// What a run, replica or database needs to start.
 #[derive(Clone)]
-pub struct Demand {
+pub(crate) struct Demand {
     /// That of its deployment or database.
     name: String,
     amount: Resources,
@@ -84,7 +84,7 @@ pub struct Demand {
 
 impl Demand {
     /// Fails if the record would not fit even alone.
-    pub fn of(context: &Context, record: &Record) -> Result<Demand, String> {
+    pub(crate) fn of(context: &Context, record: &Record) -> Result<Demand, String> {
         let id_of = |record: &Record| record.database.as_ref().map(|it| it.id.clone());
         context.capacity.check(Resources::of(record))?;
         let revisions =
@@ -114,20 +114,20 @@ struct Reserved {
 
 /// The allocation of this process. Clones share it.
 #[derive(Clone)]
-pub struct Capacity {
+pub(crate) struct Capacity {
     limit: Resources,
     reserved: Arc<watch::Sender<Reserved>>,
 }
 
 impl Capacity {
-    pub fn new(settings: &PlatformConfig) -> Capacity {
+    pub(crate) fn new(settings: &PlatformConfig) -> Capacity {
         let memory_bytes = settings.memory_max.unwrap_or(u64::MAX);
         let limit = Resources::new(memory_bytes, settings.cpu_max.unwrap_or(f64::INFINITY));
         Capacity { limit, reserved: Arc::default() }
     }
 
     /// Fails if `wanted` would not fit even alone.
-    pub fn check(&self, wanted: Resources) -> Result<(), String> {
+    pub(crate) fn check(&self, wanted: Resources) -> Result<(), String> {
         let limit = self.limit;
         let (key, wanted, limit) = if wanted.memory_bytes > limit.memory_bytes {
             ("memory", size_text(wanted.memory_bytes), size_text(limit.memory_bytes))
@@ -142,14 +142,14 @@ impl Capacity {
     }
 
     /// How much must be freed before the demand fits, apart from the room that its own deployment keeps for databases.
-    pub fn shortfall(&self, demand: &Demand) -> Resources {
+    pub(crate) fn shortfall(&self, demand: &Demand) -> Resources {
         let reserved = self.reserved.borrow();
         let others = reserved.clients.values().filter(|it| it.name != demand.name);
         reserved.sum + self.room_for(demand, &reserved, others) - self.limit
     }
 
     /// Waits until there is room. It can be cancelled safely.
-    pub async fn reserve(&self, demand: &Demand) -> Reservation {
+    pub(crate) async fn reserve(&self, demand: &Demand) -> Reservation {
         let mut changes = self.reserved.subscribe();
         loop {
             if let Some(reservation) = self.try_reserve(demand) {
@@ -159,7 +159,7 @@ impl Capacity {
         }
     }
 
-    pub fn try_reserve(&self, demand: &Demand) -> Option<Reservation> {
+    pub(crate) fn try_reserve(&self, demand: &Demand) -> Option<Reservation> {
         let mut number = 0;
         let has_room = self.reserved.send_if_modified(|reserved| {
             let room = self.room_for(demand, reserved, reserved.clients.values());
@@ -184,7 +184,7 @@ impl Capacity {
     }
 
     /// Changes the room that is kept for a database.
-    pub fn resize_database(&self, id: &str, amount: Resources) {
+    pub(crate) fn resize_database(&self, id: &str, amount: Resources) {
         self.reserved.send_modify(|reserved| {
             for kept in reserved.clients.values_mut().filter_map(|it| it.granted.get_mut(id)) {
                 *kept = amount;
@@ -220,7 +220,7 @@ impl Capacity {
 }
 
 /// A share of the allocation, until it is dropped.
-pub struct Reservation {
+pub(crate) struct Reservation {
     capacity: Capacity,
     number: u64,
     amount: Resources,
@@ -230,7 +230,7 @@ pub struct Reservation {
 impl Reservation {
     /// Follows an instance's use. This can exceed the allocation, since the memory is in use already. Nothing else
     /// starts until the sum fits again.
-    pub fn set(&mut self, amount: Resources) {
+    pub(crate) fn set(&mut self, amount: Resources) {
         let old = std::mem::replace(&mut self.amount, amount);
         self.capacity.reserved.send_modify(|reserved| reserved.sum = reserved.sum - old + amount);
     }

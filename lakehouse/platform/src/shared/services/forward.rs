@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const FAILED_CHECKS_MAX: usize = 3;
 
 /// Has the leader handle these routes. Their bodies have at most 1 MiB, and their responses do not stream.
-pub fn on_leader<S: Clone + Send + Sync + 'static>(
+pub(crate) fn on_leader<S: Clone + Send + Sync + 'static>(
     context: &Arc<Context>,
     routes: Router<S>,
 ) -> Router<S> {

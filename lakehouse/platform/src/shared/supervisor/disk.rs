@@ -13,7 +13,7 @@ const ID_FILES: [&str; 5] = ["wwid", "device/wwid", "serial", "dm/uuid", "loop/b
 const TYPES_WITH_SNAPSHOTS: [i128; 2] = [0x9123_683e, 0x2fc1_2fc1];
 
 /// The ID of the disk that has `path`, or will have it once it is created. It is empty if the system shows none.
-pub fn disk_id(path: &Path) -> String {
+pub(crate) fn disk_id(path: &Path) -> String {
     let existing = path.ancestors().find_map(|it| Some((it, fs::metadata(it).ok()?.dev())));
     let Some((path, device)) = existing else { return String::new() };
     if statfs(path).is_ok_and(|it| TYPES_WITH_SNAPSHOTS.contains(&i128::from(it.f_type))) {

@@ -13,21 +13,21 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-pub use super::segment::Segment;
+pub(crate) use super::segment::Segment;
 
 /// An upgrade can replace the supervisor below a running platform.
-pub const VERSION: u32 = 2;
+pub(crate) const VERSION: u32 = 2;
 /// The variable that has each port, and its value where the instance has a network of its own.
-pub const POSTGRES_PORT: (&str, u16) = ("PGPORT", 5432);
-pub const CONTROL_PORT: (&str, u16) = ("CONTROL_PORT", 5433);
+pub(crate) const POSTGRES_PORT: (&str, u16) = ("PGPORT", 5432);
+pub(crate) const CONTROL_PORT: (&str, u16) = ("CONTROL_PORT", 5433);
 /// The advice for a directory with changes that the bucket lacks.
-pub const KEEP_OR_MOVE: &str = "continue from this directory with `nilas db recover \
+pub(crate) const KEEP_OR_MOVE: &str = "continue from this directory with `nilas db recover \
     --keep-directory`, or move it away and run `nilas db recover` to get the bucket's state";
 const MESSAGE_BYTES_MAX: u32 = 64 << 10;
 
 /// What the supervisor needs before its first order.
 #[derive(Serialize, Deserialize)]
-pub struct Assignment {
+pub(crate) struct Assignment {
     pub version: u32,
     /// Every request must have it.
     pub token: String,
@@ -44,14 +44,14 @@ pub struct Assignment {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Request {
+pub(crate) struct Request {
     pub token: String,
     /// Without one, the connection continues to Postgres's private socket, which admits the superuser.
     pub order: Option<Order>,
 }
 
 #[derive(Serialize, Deserialize)]
-pub enum Order {
+pub(crate) enum Order {
     /// Replaces the credentials for the archives, also in commands that are running.
     Credentials(Key),
     /// Works on the data directory of a generation, before `Start`.
@@ -73,14 +73,14 @@ pub enum Order {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Key {
+pub(crate) struct Key {
     pub access_key: String,
     pub secret_key: String,
     pub session_token: String,
 }
 
 #[derive(Serialize, Deserialize)]
-pub enum Preparation {
+pub(crate) enum Preparation {
     /// Takes over the directory of this earlier generation.
     Rename(u64),
     /// Creates the directory with an empty database system.
@@ -92,7 +92,7 @@ pub enum Preparation {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Volume {
+pub(crate) struct Volume {
     /// The highest generation that has a directory, or 0.
     pub highest: u64,
     /// The highest one with a list of runs, which a failed recovery does not leave.
@@ -102,7 +102,7 @@ pub struct Volume {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Directory {
+pub(crate) struct Directory {
     /// The position of its latest checkpoint, or why that cannot be read.
     pub checkpoint: Result<u64, String>,
     pub is_shut_down: bool,
@@ -111,7 +111,7 @@ pub struct Directory {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-pub struct Runs {
+pub(crate) struct Runs {
     pub count: u64,
     /// That of the requested run.
     pub id: Option<String>,
@@ -119,7 +119,7 @@ pub struct Runs {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LastRun {
+pub(crate) enum LastRun {
     /// The directory has all of it, and it is over.
     Ended,
     /// The directory is a copy from before its end was recorded.
@@ -131,7 +131,7 @@ pub enum LastRun {
 
 /// How the WAL of a directory relates to an archive.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WalRelation {
+pub(crate) enum WalRelation {
     /// The archive has WAL that the directory lacks.
     Behind,
     Continues,
@@ -140,7 +140,7 @@ pub enum WalRelation {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Replay {
+pub(crate) struct Replay {
     pub location: String,
     /// The archive's newest segment.
     pub newest_segment: String,
@@ -152,14 +152,14 @@ pub struct Replay {
 
 /// In a recovery, the generation that wrote the archive.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct Predecessor {
+pub(crate) struct Predecessor {
     pub generation: u64,
     /// Whether its directory here may have WAL that continues the archive.
     pub is_related: bool,
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Settings {
+pub(crate) struct Settings {
     pub generation: u64,
     /// The archive.
     pub location: String,
@@ -170,25 +170,25 @@ pub struct Settings {
 
 /// A part of the output of `nilas wal backup --json`.
 #[derive(Deserialize)]
-pub struct Backup {
+pub(crate) struct Backup {
     pub consistent_at: Timestamp,
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Stopped {
+pub(crate) struct Stopped {
     /// The position of the shutdown checkpoint.
     pub checkpoint: u64,
     /// Whether `archive_command` has left files behind.
     pub has_unarchived_wal: bool,
 }
 
-pub async fn send(connection: &mut TcpStream, message: &impl Serialize) -> io::Result<()> {
+pub(crate) async fn send(connection: &mut TcpStream, message: &impl Serialize) -> io::Result<()> {
     let json = serde_json::to_vec(message)?;
     connection.write_all(&[&(json.len() as u32).to_be_bytes(), &json[..]].concat()).await
 }
 
 /// Reads no byte beyond the message.
-pub async fn receive<T: DeserializeOwned>(connection: &mut TcpStream) -> io::Result<T> {
+pub(crate) async fn receive<T: DeserializeOwned>(connection: &mut TcpStream) -> io::Result<T> {
     let length = connection.read_u32().await?;
     if length > MESSAGE_BYTES_MAX {
         return Err(io::Error::other("a message on the control port is too long"));
@@ -199,6 +199,6 @@ pub async fn receive<T: DeserializeOwned>(connection: &mut TcpStream) -> io::Res
 }
 
 /// Whether a file's name is that of a WAL segment. Such names sort by timeline, and then by position.
-pub fn is_segment(name: &str) -> bool {
+pub(crate) fn is_segment(name: &str) -> bool {
     name.len() == 24 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

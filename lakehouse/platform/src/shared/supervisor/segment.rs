@@ -12,17 +12,17 @@ const SEGMENTS_PER_HALF: u64 = 4096 / SEGMENT_MIB;
 
 /// Segments sort as their names do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Segment {
+pub(crate) struct Segment {
     pub timeline: u32,
     pub number: u64,
 }
 
 impl Segment {
-    pub fn containing(timeline: u32, position: u64) -> Segment {
+    pub(crate) fn containing(timeline: u32, position: u64) -> Segment {
         Segment { timeline, number: position / (SEGMENT_MIB << 20) }
     }
 
-    pub fn parse(name: &str) -> Option<Segment> {
+    pub(crate) fn parse(name: &str) -> Option<Segment> {
         if !is_segment(name) {
             return None;
         }
@@ -31,7 +31,7 @@ impl Segment {
         Some(Segment { timeline: field(0)?, number })
     }
 
-    pub fn next(self) -> Segment {
+    pub(crate) fn next(self) -> Segment {
         Segment { number: self.number + 1, ..self }
     }
 }

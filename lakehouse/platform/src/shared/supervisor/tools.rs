@@ -10,7 +10,7 @@ use tokio::process::Command;
 const QUOTED_CHARS_MAX: usize = 2000;
 
 /// The `nilas` program: beside this one, or else on the path.
-pub fn find_nilas() -> io::Result<PathBuf> {
+pub(crate) fn find_nilas() -> io::Result<PathBuf> {
     let sibling = std::env::current_exe()?.with_file_name("nilas");
     let path = std::env::var_os("PATH").unwrap_or_default();
     let on_path = std::env::split_paths(&path).map(|directory| directory.join("nilas"));
@@ -21,7 +21,7 @@ pub fn find_nilas() -> io::Result<PathBuf> {
 }
 
 /// Returns the standard output, or the error output as the error. Cancelling this kills the program.
-pub async fn run(command: &mut Command) -> io::Result<Vec<u8>> {
+pub(crate) async fn run(command: &mut Command) -> io::Result<Vec<u8>> {
     let program = command.as_std().get_program().display().to_string();
     let output = command.stdin(Stdio::null()).kill_on_drop(true).output().await;
     let output = output.map_err(|it| io::Error::other(format!("cannot run {program}: {it}")))?;

@@ -12,7 +12,7 @@ use super::{TableName, Tables};
 use crate::shared::error::{ApiError, ErrorKind, Result};
 
 /// A table's current state.
-pub struct Table {
+pub(crate) struct Table {
     /// The bucket and the prefix, with its final slash, of each of the table's folders that the node serves.
     pub folders: Vec<(String, String)>,
     pub properties: BTreeMap<String, String>,
@@ -27,7 +27,7 @@ struct Properties {
 
 impl Tables {
     /// The table as its catalog has it now, or `None` if it does not exist.
-    pub async fn load(&self, name: &TableName) -> Result<Option<Table>> {
+    pub(crate) async fn load(&self, name: &TableName) -> Result<Option<Table>> {
         let (session, request) = self.request(name).await?;
         self.fetch(name, session, &request).await
     }
@@ -79,7 +79,7 @@ impl Tables {
 
     /// Whether one commit certainly changes all these tables together. Other catalogs than Nilas's may list
     /// transactions without having them.
-    pub async fn commit_together(&self, names: &[&TableName]) -> Result<bool> {
+    pub(crate) async fn commit_together(&self, names: &[&TableName]) -> Result<bool> {
         if names.windows(2).all(|pair| pair[0] == pair[1]) {
             return Ok(true);
         }
@@ -97,7 +97,7 @@ impl Tables {
     }
 
     /// Drops a table if it exists, and asks the catalog to delete its files.
-    pub async fn purge(&self, name: &TableName) -> Result<()> {
+    pub(crate) async fn purge(&self, name: &TableName) -> Result<()> {
         let (session, mut request) = self.request(name).await?;
         request.query = "purgeRequested=true".to_owned();
         let response = session.delete(&request).await.map_err(|trouble| failure(name, trouble))?;
@@ -120,7 +120,7 @@ impl Tables {
     }
 
     /// Maps the locations in tables to the node's buckets.
-    pub fn locations(&self) -> Locations {
+    pub(crate) fn locations(&self) -> Locations {
         let config = &self.platform.config;
         let directory = match &config.origin.settings {
             OriginSettings::LocalDirectory(local) => std::path::absolute(&local.path).ok(),

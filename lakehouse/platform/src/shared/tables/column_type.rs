@@ -17,7 +17,7 @@ enum Scalar {
 }
 
 /// False if the column certainly has another type. One that Iceberg widens to fits, so that old code can be rolled back to.
-pub fn fits_type(declared: &str, actual: &str) -> bool {
+pub(crate) fn fits_type(declared: &str, actual: &str) -> bool {
     let (Some(declared), Some(actual)) = (scalar(declared), scalar(actual)) else { return true };
     match (declared, actual) {
         (Scalar::Integer, Scalar::Bigint) | (Scalar::Real, Scalar::Double) => true,

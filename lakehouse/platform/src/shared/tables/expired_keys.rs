@@ -18,7 +18,7 @@ struct Segment {
 
 /// The keys in the expired part of a history.
 #[derive(Default)]
-pub struct ExpiredKeys {
+pub(crate) struct ExpiredKeys {
     /// Those of all commits after this time are kept.
     pub since_ms: Option<i64>,
     /// The last commit with a key that was no append.
@@ -27,7 +27,7 @@ pub struct ExpiredKeys {
 
 impl ExpiredKeys {
     /// For the history that ends with the expired snapshot `last_id`.
-    pub fn of(table: &Table, last_id: i64) -> Self {
+    pub(crate) fn of(table: &Table, last_id: i64) -> Self {
         let values = table.properties.iter().filter(|it| it.0.starts_with(EXPIRED_KEYS_PREFIX));
         let mut segments: Vec<Segment> = values.flat_map(|it| serde_json::from_str(it.1)).collect();
         segments.sort_by_key(|it| it.position);

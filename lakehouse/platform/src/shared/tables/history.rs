@@ -12,7 +12,7 @@ use super::expired_keys::ExpiredKeys;
 use super::{Schemas, Table};
 use crate::shared::error::{ErrorKind, Result};
 
-pub struct History {
+pub(crate) struct History {
     /// Format version 1 need not have one.
     pub table_uuid: Option<String>,
     pub(crate) schemas: Schemas,
@@ -38,7 +38,7 @@ pub(crate) struct Removal<'a> {
 
 impl<'a> Removal<'a> {
     /// The first part of its idempotency key. For a worker, that is the name of its position.
-    pub fn author(&self) -> Option<&'a str> {
+    pub(crate) fn author(&self) -> Option<&'a str> {
         Some(self.key?.split_once('/')?.0)
     }
 }
@@ -98,7 +98,7 @@ impl Snapshot {
 }
 
 impl History {
-    pub fn of(table: &Table) -> Result<History> {
+    pub(crate) fn of(table: &Table) -> Result<History> {
         let metadata: Metadata = serde_json::from_slice(&table.metadata).map_err(|error| {
             ErrorKind::Unavailable.error(format!("the catalog sent invalid snapshots: {error}"))
         })?;
@@ -119,17 +119,17 @@ impl History {
     }
 
     /// The idempotency key with which a snapshot was committed.
-    pub fn key_of(&self, snapshot_id: i64) -> Option<&str> {
+    pub(crate) fn key_of(&self, snapshot_id: i64) -> Option<&str> {
         self.snapshots.iter().find(|it| it.snapshot_id == snapshot_id)?.property(KEY)
     }
 
     /// The schema with which each snapshot was written, by the snapshot's ID. Early writers do not say.
-    pub fn schema_ids(&self) -> BTreeMap<i64, Option<i64>> {
+    pub(crate) fn schema_ids(&self) -> BTreeMap<i64, Option<i64>> {
         self.snapshots.iter().map(|it| (it.snapshot_id, it.schema_id)).collect()
     }
 
     /// The ID and time of the newest snapshot whose key starts with `prefix`.
-    pub fn last_commit(&self, prefix: &str) -> Option<(i64, i64)> {
+    pub(crate) fn last_commit(&self, prefix: &str) -> Option<(i64, i64)> {
         let last = self
             .snapshots
             .iter()
@@ -180,7 +180,7 @@ impl History {
     }
 
     /// Whether a snapshot is missing although it cannot have expired.
-    pub fn has_undone(&self, snapshot_id: i64, timestamp_ms: i64) -> bool {
+    pub(crate) fn has_undone(&self, snapshot_id: i64, timestamp_ms: i64) -> bool {
         self.snapshots.iter().all(|it| it.snapshot_id != snapshot_id)
             && self.snapshots.last().is_none_or(|oldest| {
                 oldest.timestamp_ms < timestamp_ms
@@ -188,17 +188,17 @@ impl History {
             })
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.snapshots.is_empty()
     }
 
-    pub fn keys(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &str> {
         self.snapshots.iter().filter_map(|it| it.property(KEY))
     }
 
     /// Whether a statement from `since` on, with a key under `own`, removed rows, and the last key under `others` is
     /// not one of `own`. The commit of an output ends a run, and so does not count.
-    pub fn is_removal_overtaken(&self, own: &str, others: &str, since: Timestamp) -> bool {
+    pub(crate) fn is_removal_overtaken(&self, own: &str, others: &str, since: Timestamp) -> bool {
         let has_key = |it: &Snapshot, prefix: &str| {
             it.property(KEY).is_some_and(|key| key.starts_with(prefix))
         };
@@ -211,24 +211,24 @@ impl History {
     }
 
     /// Whether every key from `since` on is still honoured, even if [`Self::keys`] lacks it.
-    pub fn honours_keys_since(&self, since: Timestamp) -> bool {
+    pub(crate) fn honours_keys_since(&self, since: Timestamp) -> bool {
         self.is_complete_since(since)
             || self.expired.since_ms.is_some_and(|it| it < since.as_millisecond())
     }
 
     /// Whether an expired commit from `since` on had a key and removed rows.
-    pub fn has_expired_removal(&self, since: Timestamp) -> bool {
+    pub(crate) fn has_expired_removal(&self, since: Timestamp) -> bool {
         self.expired.removal_ms.is_some_and(|it| it >= since.as_millisecond())
     }
 
     /// Whether it certainly has every snapshot that was committed from `since` on.
-    pub fn is_complete_since(&self, since: Timestamp) -> bool {
+    pub(crate) fn is_complete_since(&self, since: Timestamp) -> bool {
         let oldest = self.snapshots.last();
         oldest.is_none_or(|it| it.is_first() || it.timestamp_ms < since.as_millisecond())
     }
 
     /// The time of the oldest snapshot that must stay for that to hold: the last one before `since`, or else the first.
-    pub fn oldest_needed_ms(&self, since: Timestamp) -> Option<i64> {
+    pub(crate) fn oldest_needed_ms(&self, since: Timestamp) -> Option<i64> {
         let before = self.snapshots.iter().find(|it| it.timestamp_ms < since.as_millisecond());
         before.or(self.snapshots.last()).map(|it| it.timestamp_ms)
     }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// The namespace of the platform's own tables.
 const SYSTEM_NAMESPACE: &str = "nilas_sys";
 /// How the namespaces of `nilas check` begin.
-pub const SCRATCH_NAMESPACE_PREFIX: &str = "nilas_check_";
+pub(crate) const SCRATCH_NAMESPACE_PREFIX: &str = "nilas_check_";
 
 /// A table's name, in the catalog's letter case. Its text is that of the table routes of `nilas-query`:
 /// `NAMESPACE.TABLE` or `CATALOG.NAMESPACE.TABLE`, where a part with dots has double quotes.
@@ -134,7 +134,7 @@ fn identifier(text: &str, is_end: fn(char) -> bool) -> Option<(String, &str)> {
 
 /// The name and the rest of a definition such as `amount decimal(18,2) NOT NULL`. It refuses text that could reach
 /// beyond one column of `CREATE TABLE`; `nilas-query` checks the type.
-pub fn split_column(definition: &str) -> Result<(String, &str), String> {
+pub(crate) fn split_column(definition: &str) -> Result<(String, &str), String> {
     match identifier(definition.trim(), |it| !it.is_alphanumeric() && it != '_') {
         Some((name, rest)) if rest.starts_with(' ') && is_self_contained(definition) => {
             Ok((name, rest))
@@ -147,7 +147,7 @@ pub fn split_column(definition: &str) -> Result<(String, &str), String> {
 }
 
 /// Whether all quotes and brackets are closed, commas are within them, and nothing starts a comment or an escape.
-pub fn is_self_contained(sql: &str) -> bool {
+pub(crate) fn is_self_contained(sql: &str) -> bool {
     let mut closers = Vec::new();
     for character in sql.chars() {
         match (closers.last(), character) {

@@ -33,7 +33,7 @@ pub(crate) struct Column {
 }
 
 impl Column {
-    pub fn is_date(&self) -> bool {
+    pub(crate) fn is_date(&self) -> bool {
         self.kind == "date"
     }
 
@@ -43,7 +43,7 @@ impl Column {
 }
 
 impl Schemas {
-    pub fn of(table: &Table) -> Result<Schemas> {
+    pub(crate) fn of(table: &Table) -> Result<Schemas> {
         serde_json::from_slice(&table.metadata).map_err(|error| {
             ErrorKind::Unavailable.error(format!("the catalog sent invalid schemas: {error}"))
         })
@@ -54,19 +54,19 @@ impl Schemas {
         schema.or(self.schema.as_ref()).map_or(&[], |it| &it.fields)
     }
 
-    pub fn first_column(&self) -> Option<&Column> {
+    pub(crate) fn first_column(&self) -> Option<&Column> {
         self.columns_of(self.current_schema_id).first()
     }
 
     /// The date or timestamp column of this name, in any letter case.
-    pub fn time_column(&self, name: &str) -> Option<&Column> {
+    pub(crate) fn time_column(&self, name: &str) -> Option<&Column> {
         let all = || self.columns_of(self.current_schema_id).iter().filter(|it| it.is_time());
         let similar = || all().find(|it| it.name.to_lowercase() == name.to_lowercase());
         all().find(|it| it.name == name).or_else(similar)
     }
 
     /// The only date or timestamp column by which the table is partitioned, or else the only one that it has.
-    pub fn evident_time_column(&self) -> Option<&Column> {
+    pub(crate) fn evident_time_column(&self) -> Option<&Column> {
         let spec =
             self.partition_specs.iter().find(|it| it["spec-id"].as_i64() == self.default_spec_id);
         let fields = || spec.and_then(|it| it["fields"].as_array()).into_iter().flatten();
@@ -78,12 +78,12 @@ impl Schemas {
         choices.iter().find(|it| it.len() == 1).map(|it| it[0])
     }
 
-    pub fn has_replaced_column(&self, schema_id: Option<i64>) -> bool {
+    pub(crate) fn has_replaced_column(&self, schema_id: Option<i64>) -> bool {
         self.replaced_column(schema_id).is_some()
     }
 
     /// A column that has taken another's name since that schema, which changes every row without a commit.
-    pub fn replaced_column(&self, schema_id: Option<i64>) -> Option<&Column> {
+    pub(crate) fn replaced_column(&self, schema_id: Option<i64>) -> Option<&Column> {
         if schema_id.is_none() || schema_id == self.current_schema_id {
             return None;
         }

@@ -14,7 +14,7 @@ use crate::shared::tables::{History, TableName};
 use crate::workers::{Workers, queues, subscribers};
 
 /// The SQL condition for jobs whose attempts have all committed a position with their outputs.
-pub const HAS_POSITION: &str =
+pub(crate) const HAS_POSITION: &str =
     "((trigger = 'queue' OR stream IS NOT NULL) AND NOT precedes_positions)";
 
 /// Whether a program may write to its tables itself, and not only through its outputs.
@@ -41,7 +41,11 @@ impl Attempt<'_> {
 }
 
 /// Whether the tables and queues that a record writes still have all keys from `since` on.
-pub async fn are_kept_since(workers: &Workers, record: &Record, since: Timestamp) -> Result<bool> {
+pub(crate) async fn are_kept_since(
+    workers: &Workers,
+    record: &Record,
+    since: Timestamp,
+) -> Result<bool> {
     let retention = SignedDuration::from_hours(24 * i64::from(queues::RETENTION_DAYS));
     if !record.grants.queues.is_empty() && since + retention < Timestamp::now() + record.timeout() {
         return Ok(false);
@@ -50,7 +54,7 @@ pub async fn are_kept_since(workers: &Workers, record: &Record, since: Timestamp
 }
 
 /// Whether the subscriber's position shows all that a job has written from `since` on, so that its retry needs no keys.
-pub async fn is_position_enough(
+pub(crate) async fn is_position_enough(
     workers: &Workers,
     record: &Record,
     job: i64,
@@ -73,14 +77,14 @@ pub async fn is_position_enough(
 }
 
 /// Says that work from `since` on cannot safely be repeated. The caller adds what to do.
-pub fn expired_since(since: Timestamp) -> String {
+pub(crate) fn expired_since(since: Timestamp) -> String {
     format!(
         "an earlier attempt may have written rows or messages since {since:.0}, and their \
          idempotency keys may have expired, so the rows could be written twice"
     )
 }
 
-pub fn refusal(job: i64, since: Timestamp) -> String {
+pub(crate) fn refusal(job: i64, since: Timestamp) -> String {
     format!(
         "{}; check what it wrote, and then use `nilas retry {job} --force`",
         expired_since(since)
@@ -115,11 +119,11 @@ async fn check_earlier_attempts(attempt: &Attempt<'_>) -> Result<DirectWrites, F
 }
 
 /// Whether a table may have a commit with one of the job's keys.
-pub async fn has_written(attempt: &Attempt<'_>) -> Result<bool> {
+pub(crate) async fn has_written(attempt: &Attempt<'_>) -> Result<bool> {
     has_written_since(attempt, first_start(attempt).await?).await
 }
 
-pub async fn has_written_since(attempt: &Attempt<'_>, since: Timestamp) -> Result<bool> {
+pub(crate) async fn has_written_since(attempt: &Attempt<'_>, since: Timestamp) -> Result<bool> {
     let prefix = attempt.key_prefix();
     let histories = written_histories(attempt.workers, &attempt.deployed.record).await?;
     Ok(histories.iter().any(|history| {
@@ -197,7 +201,7 @@ async fn any_record_since(
 }
 
 /// The start of the job's first attempt, or of the first since a forced retry.
-pub async fn first_start(attempt: &Attempt<'_>) -> Result<Timestamp> {
+pub(crate) async fn first_start(attempt: &Attempt<'_>) -> Result<Timestamp> {
     let select = "SELECT first_started_at FROM jobs WHERE id = $1";
     let client = attempt.workers.database.client().await?;
     Ok(client.query_one(select, &[&attempt.run_id]).await?.try_get(0)?)

@@ -137,7 +137,7 @@ async fn drop_table(workers: &Workers, name: &TableName) -> Result<()> {
 }
 
 /// Drops the tables of checks whose process did not finish them.
-pub async fn drop_abandoned(workers: &Workers) -> Result<()> {
+pub(crate) async fn drop_abandoned(workers: &Workers) -> Result<()> {
     let select = "SELECT name FROM scratch_tables WHERE created_at < now() - interval '1 day'";
     let rows = workers.database.client().await?.query(select, &[]).await?;
     for row in rows {

@@ -23,7 +23,7 @@ pub(super) enum Version {
 
 impl Version {
     /// Tables begin with the schema 0.
-    pub fn schema_id(&self) -> i64 {
+    pub(crate) fn schema_id(&self) -> i64 {
         if let Version::Present { schema_id, .. } = self { *schema_id } else { 0 }
     }
 }

@@ -21,7 +21,12 @@ pub(crate) struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    pub fn of(seq: i64, table: &'a TableName, uuid: &'a str, snapshot: &'a Snapshot) -> Self {
+    pub(crate) fn of(
+        seq: i64,
+        table: &'a TableName,
+        uuid: &'a str,
+        snapshot: &'a Snapshot,
+    ) -> Self {
         Entry {
             seq,
             table,
@@ -35,7 +40,7 @@ impl<'a> Entry<'a> {
     }
 
     /// A commit has the same ID within an epoch, and so the same idempotency keys, whoever makes its event.
-    pub fn event(&self, epoch: i64) -> CloudEvent {
+    pub(crate) fn event(&self, epoch: i64) -> CloudEvent {
         let snapshot = self.snapshot_id.as_deref().unwrap_or_default();
         let id = format!("{}/{snapshot}/{epoch}", self.table_uuid);
         let (source, subject) = source_and_subject(self.table);

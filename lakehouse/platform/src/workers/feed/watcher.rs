@@ -56,7 +56,7 @@ struct State {
 }
 
 impl Watcher {
-    pub fn new(tables: &Tables, catalog_index: usize) -> Watcher {
+    pub(crate) fn new(tables: &Tables, catalog_index: usize) -> Watcher {
         Watcher {
             tables: tables.clone(),
             catalog_index,
@@ -67,11 +67,11 @@ impl Watcher {
         }
     }
 
-    pub fn session(&self) -> &CatalogSession {
+    pub(crate) fn session(&self) -> &CatalogSession {
         &self.tables.catalogs()[self.catalog_index]
     }
 
-    pub fn settings(&self) -> &CatalogSettings {
+    pub(crate) fn settings(&self) -> &CatalogSettings {
         self.session().settings()
     }
 
@@ -89,14 +89,14 @@ impl Watcher {
     }
 
     /// Watches a table, whether or not the catalog's settings include it.
-    pub fn watch(&self, name: Name) {
+    pub(crate) fn watch(&self, name: Name) {
         if !self.full_name(&name).is_system() && !self.state().watched.contains_key(&name) {
             self.state().watched.insert(name.clone(), None);
             self.hint(name);
         }
     }
 
-    pub fn hint(&self, name: Name) {
+    pub(crate) fn hint(&self, name: Name) {
         let mut state = self.state();
         if self.is_included(&name) && state.watched.len() < self.settings().tables_max {
             state.watched.entry(name.clone()).or_default();
@@ -110,7 +110,7 @@ impl Watcher {
         }
     }
 
-    pub fn hint_all(&self) {
+    pub(crate) fn hint_all(&self) {
         self.state().hinted_at = Some(Instant::now());
         self.list_now.notify_one();
         self.poll_now.notify_one();
@@ -123,7 +123,7 @@ impl Watcher {
     }
 
     /// Never returns.
-    pub async fn run(&self, workers: &Workers) {
+    pub(crate) async fn run(&self, workers: &Workers) {
         let settings = self.settings();
         let poll = || async {
             let names = self.state().watched.keys().cloned().collect();

@@ -54,7 +54,7 @@ pub(crate) struct Difference<'a> {
 }
 
 impl Seen {
-    pub fn point(&self) -> Point {
+    pub(crate) fn point(&self) -> Point {
         Point { snapshot_id: self.snapshot_id, timestamp_ms: self.timestamp_ms }
     }
 }
@@ -70,13 +70,13 @@ impl Snapshot {
 }
 
 impl Timeline {
-    pub fn of(table: &Table) -> Result<Timeline> {
+    pub(crate) fn of(table: &Table) -> Result<Timeline> {
         serde_json::from_slice(&table.metadata).map_err(|error| {
             ErrorKind::Unavailable.error(format!("the catalog sent invalid metadata: {error}"))
         })
     }
 
-    pub fn seen(&self) -> Seen {
+    pub(crate) fn seen(&self) -> Seen {
         let mut all = self.snapshots.iter().flatten();
         let head = all.find(|it| Some(it.snapshot_id) == self.current_snapshot_id);
         Seen {
@@ -101,7 +101,7 @@ impl Timeline {
     }
 
     /// Whether the snapshot that was seen has left the history, although it cannot have expired.
-    pub fn has_gone_back(&self, seen: &Seen) -> bool {
+    pub(crate) fn has_gone_back(&self, seen: &Seen) -> bool {
         let is_same = self.table_uuid.as_deref().unwrap_or_default() == seen.uuid;
         let Some(id) = seen.snapshot_id.filter(|_| is_same) else { return false };
         let main = self.ancestors(self.current_snapshot_id);
@@ -114,7 +114,7 @@ impl Timeline {
     }
 
     /// `None` if it is another table, or if snapshots between the two states have expired.
-    pub fn since(&self, seen: &Seen) -> Option<Difference<'_>> {
+    pub(crate) fn since(&self, seen: &Seen) -> Option<Difference<'_>> {
         if self.table_uuid.as_deref().unwrap_or_default() != seen.uuid {
             return None;
         }

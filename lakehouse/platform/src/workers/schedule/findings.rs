@@ -35,7 +35,7 @@ pub(crate) struct FoundOutput {
 
 impl Findings {
     /// Returns whether the position now reflects all tables as they were found.
-    pub fn apply(&self, worker: &mut Scheduled) -> bool {
+    pub(crate) fn apply(&self, worker: &mut Scheduled) -> bool {
         if worker.record != self.base.record {
             return false;
         }

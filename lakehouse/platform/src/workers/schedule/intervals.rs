@@ -35,12 +35,12 @@ pub(crate) struct Interval {
 }
 
 impl Schedule {
-    pub fn timezone(&self) -> &str {
+    pub(crate) fn timezone(&self) -> &str {
         self.zone.iana_name().unwrap_or("UTC")
     }
 
     /// A time without an offset is in the schedule's zone.
-    pub fn parse_time(&self, text: &str) -> Result<Timestamp> {
+    pub(crate) fn parse_time(&self, text: &str) -> Result<Timestamp> {
         let time = text.parse().or_else(|_| self.zone.to_timestamp(text.parse::<DateTime>()?));
         time.ok().filter(|time| *time >= Timestamp::UNIX_EPOCH).ok_or_else(|| {
             ErrorKind::InvalidInput.error(format!(
@@ -53,28 +53,28 @@ impl Schedule {
         Interval { start, end: self.tick_after(start) }
     }
 
-    pub fn containing(&self, time: Timestamp) -> Interval {
+    pub(crate) fn containing(&self, time: Timestamp) -> Interval {
         let tick = self.cron.find_previous_occurrence(&self.local(time), true);
         self.starting_at(tick.map_or(time, |tick| tick.timestamp()))
     }
 
-    pub fn last_ended(&self, now: Timestamp) -> Interval {
+    pub(crate) fn last_ended(&self, now: Timestamp) -> Interval {
         self.containing(self.containing(now).start - SignedDuration::from_secs(1))
     }
 
     /// The first interval that starts at `time` or later.
-    pub fn first_from(&self, time: Timestamp) -> Interval {
+    pub(crate) fn first_from(&self, time: Timestamp) -> Interval {
         let around = self.containing(time);
         if around.start == time { around } else { self.starting_at(around.end) }
     }
 
     /// `first`, and all intervals after it.
-    pub fn intervals(&self, first: Interval) -> impl Iterator<Item = Interval> {
+    pub(crate) fn intervals(&self, first: Interval) -> impl Iterator<Item = Interval> {
         std::iter::successors(Some(first), |previous| Some(self.starting_at(previous.end)))
     }
 
     /// All intervals that have any of the times.
-    pub fn widen(&self, times: &Ranges) -> Ranges {
+    pub(crate) fn widen(&self, times: &Ranges) -> Ranges {
         let whole = |Interval { start, end }| Interval {
             start: self.containing(start).start,
             end: self.containing(end - MICROSECOND).end,
@@ -83,7 +83,7 @@ impl Schedule {
     }
 
     /// Divides the times at the ticks. A range that stems from another expression can begin or end between two ticks.
-    pub fn cut(&self, times: &Ranges) -> impl Iterator<Item = Interval> {
+    pub(crate) fn cut(&self, times: &Ranges) -> impl Iterator<Item = Interval> {
         times.iter().flat_map(|range| {
             let all = self.intervals(self.starting_at(range.start));
             all.take_while(move |it| it.start < range.end)
@@ -92,7 +92,7 @@ impl Schedule {
     }
 
     /// The last of those intervals.
-    pub fn last_of(&self, times: &Ranges) -> Option<Interval> {
+    pub(crate) fn last_of(&self, times: &Ranges) -> Option<Interval> {
         let Interval { start, end } = times.iter().next_back()?;
         let last = self.containing(end - SignedDuration::from_micros(1));
         Some(Interval { start: last.start.max(start), end })
@@ -100,7 +100,7 @@ impl Schedule {
 
     /// The times to which rows belong whose dates are `days`, which are whole days in UTC.
     /// A daily interval has the dates from that of its start to before that of its end, whatever its time of day.
-    pub fn times_of_dates(&self, days: &Ranges) -> Ranges {
+    pub(crate) fn times_of_dates(&self, days: &Ranges) -> Ranges {
         let local = |time: Timestamp| {
             let midnight = TimeZone::UTC.to_datetime(time);
             self.zone.to_timestamp(midnight).unwrap_or(time)
@@ -116,7 +116,7 @@ impl Schedule {
     }
 
     /// Lets each range end later, by the local clock or in elapsed time, whichever reaches further.
-    pub fn prolong(&self, times: &Ranges, by: Duration) -> Ranges {
+    pub(crate) fn prolong(&self, times: &Ranges, by: Duration) -> Ranges {
         let later = |Interval { start, end }| {
             let elapsed = end.checked_add(by).unwrap_or(NEVER);
             // The end itself can be the moment of a clock change.
@@ -129,7 +129,7 @@ impl Schedule {
     }
 
     /// The first interval of a new schedule.
-    pub fn first(&self, now: Timestamp) -> Interval {
+    pub(crate) fn first(&self, now: Timestamp) -> Interval {
         match self.start {
             Some(start) => self.resumed(self.first_from(start), now),
             None => self.containing(now),
@@ -137,12 +137,12 @@ impl Schedule {
     }
 
     /// The next interval after a pause, which began when that was `next`.
-    pub fn resumed(&self, next: Interval, now: Timestamp) -> Interval {
+    pub(crate) fn resumed(&self, next: Interval, now: Timestamp) -> Interval {
         if self.catchup == Catchup::None { self.skipped_to(next, now) } else { next }
     }
 
     /// The first interval from `next` on that has not ended by `time`.
-    pub fn skipped_to(&self, next: Interval, time: Timestamp) -> Interval {
+    pub(crate) fn skipped_to(&self, next: Interval, time: Timestamp) -> Interval {
         if next.end > time {
             return next;
         }
@@ -151,7 +151,7 @@ impl Schedule {
     }
 
     /// The next interval once this schedule has replaced another, for which that was `next`.
-    pub fn continued(&self, next: Interval, now: Timestamp) -> Interval {
+    pub(crate) fn continued(&self, next: Interval, now: Timestamp) -> Interval {
         match self.start {
             Some(start) if start > next.start => self.first(now),
             _ if next.end <= now => next,
@@ -161,7 +161,7 @@ impl Schedule {
     }
 
     /// The intervals from `next` on that get a job now, and the interval that is next afterwards.
-    pub fn due(&self, mut next: Interval, now: Timestamp) -> (Vec<Interval>, Interval) {
+    pub(crate) fn due(&self, mut next: Interval, now: Timestamp) -> (Vec<Interval>, Interval) {
         if self.catchup == Catchup::None {
             next = self.skipped_to(next, self.last_ended(now).start.max(now - LATENESS_MAX));
         }
@@ -173,7 +173,7 @@ impl Schedule {
     }
 
     /// Its identity omits the expression, so that writing `@hourly` for `0 * * * *` repeats no interval.
-    pub fn event(&self, deployment: &str, Interval { start, end }: Interval) -> CloudEvent {
+    pub(crate) fn event(&self, deployment: &str, Interval { start, end }: Interval) -> CloudEvent {
         let data = json!({
             "interval_start": start,
             "interval_end": end,

@@ -50,7 +50,7 @@ pub(crate) struct Merges {
 
 impl Merges {
     /// Notes intervals that the tables have without a run having reported them, as after a restore of Postgres.
-    pub fn add_unreported(&mut self, times: &Ranges) {
+    pub(crate) fn add_unreported(&mut self, times: &Ranges) {
         let times = times.minus(&self.open_times);
         self.unknown.values_mut().for_each(|it| it.add(&times));
     }

@@ -56,34 +56,34 @@ pub(crate) struct Position {
 
 impl Position {
     /// The times whose rows the tables may have.
-    pub fn past(&self) -> Ranges {
+    pub(crate) fn past(&self) -> Ranges {
         self.covered.union(&self.presumed)
     }
 
-    pub fn known(&self) -> Ranges {
+    pub(crate) fn known(&self) -> Ranges {
         self.wanted.union(&self.presumed)
     }
 
-    pub fn missing(&self) -> Ranges {
+    pub(crate) fn missing(&self) -> Ranges {
         self.wanted.minus(&self.past())
     }
 
     /// The times that have run, and have to run again.
-    pub fn outdated(&self) -> Ranges {
+    pub(crate) fn outdated(&self) -> Ranges {
         self.stale.union(&self.owed).intersection(&self.past())
     }
 
     /// The UUID of each table that the position describes.
-    pub fn table_uuids(&self) -> BTreeMap<TableName, String> {
+    pub(crate) fn table_uuids(&self) -> BTreeMap<TableName, String> {
         self.outputs.iter().flatten().map(|(name, it)| (name.clone(), it.uuid.clone())).collect()
     }
 
-    pub fn order(&mut self, times: &Ranges) {
+    pub(crate) fn order(&mut self, times: &Ranges) {
         self.wanted.add(times);
         self.owed.add(times);
     }
 
-    pub fn cover(&mut self, times: &Ranges) {
+    pub(crate) fn cover(&mut self, times: &Ranges) {
         self.wanted.add(times);
         self.covered.add(times);
         let Position { owed, presumed, lost, inherited, pending, doubtful, .. } = self;
@@ -93,7 +93,7 @@ impl Position {
     }
 
     /// Accepts the rows of these times as they are.
-    pub fn give_up(&mut self, times: &Ranges) {
+    pub(crate) fn give_up(&mut self, times: &Ranges) {
         self.wanted.remove(&times.minus(&self.covered));
         for other in [&mut self.stale, &mut self.owed, &mut self.inherited, &mut self.doubtful] {
             other.remove(times);
@@ -101,7 +101,7 @@ impl Position {
     }
 
     /// Notes that the tables have none of their earlier rows.
-    pub fn lose_all(&mut self) {
+    pub(crate) fn lose_all(&mut self) {
         let past = self.past();
         self.wanted.add(&past);
         self.lost.add(&past);
@@ -111,7 +111,7 @@ impl Position {
     }
 
     /// Makes each interval stale that has any of the changed times.
-    pub fn touch(&mut self, changed: &Ranges, schedule: &Schedule) {
+    pub(crate) fn touch(&mut self, changed: &Ranges, schedule: &Schedule) {
         let known = self.known();
         let mut touched = changed.intersection(&known);
         // A row can stand for a whole interval of the expression under which it was written.

@@ -41,7 +41,7 @@ pub(super) struct Queued {
 }
 
 impl Unfinished {
-    pub async fn load(client: &impl GenericClient, name: &str) -> Result<Unfinished> {
+    pub(crate) async fn load(client: &impl GenericClient, name: &str) -> Result<Unfinished> {
         let select = "SELECT id, interval_start, interval_end, first_started_at, CASE
                 WHEN finished_at IS NULL THEN CASE precedence WHEN 0 THEN 'waiting' ELSE 'started' END
                 WHEN is_settled THEN 'settled' ELSE state
@@ -50,11 +50,11 @@ impl Unfinished {
         Ok(Unfinished(client.query(select, &[&name]).await?))
     }
 
-    pub fn rows(&self, kinds: &[&str]) -> impl Iterator<Item = &Row> {
+    pub(crate) fn rows(&self, kinds: &[&str]) -> impl Iterator<Item = &Row> {
         self.0.iter().filter(|job| kinds.contains(&job.get("kind")))
     }
 
-    pub fn times(&self, kinds: &[&str]) -> Ranges {
+    pub(crate) fn times(&self, kinds: &[&str]) -> Ranges {
         self.rows(kinds).map(store::interval).collect()
     }
 }

@@ -52,55 +52,55 @@ impl From<Interval> for Ranges {
 
 impl Ranges {
     /// It is empty unless `start` is before `end`.
-    pub fn between(start: Timestamp, end: Timestamp) -> Ranges {
+    pub(crate) fn between(start: Timestamp, end: Timestamp) -> Ranges {
         Ranges::from(Interval { start, end })
     }
 
-    pub fn since(start: Timestamp) -> Ranges {
+    pub(crate) fn since(start: Timestamp) -> Ranges {
         Ranges::between(start, NEVER)
     }
 
-    pub fn before(end: Timestamp) -> Ranges {
+    pub(crate) fn before(end: Timestamp) -> Ranges {
         Ranges::between(Timestamp::UNIX_EPOCH, end)
     }
 
-    pub fn all() -> Ranges {
+    pub(crate) fn all() -> Ranges {
         Ranges::before(NEVER)
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = Interval> + ExactSizeIterator {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = Interval> + ExactSizeIterator {
         let time = |time_us| Timestamp::from_microsecond(time_us).unwrap_or(NEVER);
         self.0.iter().map(move |[start, end]| Interval { start: time(*start), end: time(*end) })
     }
 
     /// From the first time to the last.
-    pub fn span(&self) -> Option<Interval> {
+    pub(crate) fn span(&self) -> Option<Interval> {
         Some(Interval { start: self.iter().next()?.start, end: self.iter().next_back()?.end })
     }
 
-    pub fn overlaps(&self, interval: Interval) -> bool {
+    pub(crate) fn overlaps(&self, interval: Interval) -> bool {
         let index = self.0.partition_point(|it| it[1] <= interval.start.as_microsecond());
         self.0.get(index).is_some_and(|it| it[0] < interval.end.as_microsecond())
     }
 
-    pub fn contains(&self, interval: Interval) -> bool {
+    pub(crate) fn contains(&self, interval: Interval) -> bool {
         let index = self.0.partition_point(|it| it[1] < interval.end.as_microsecond());
         self.0.get(index).is_some_and(|it| it[0] <= interval.start.as_microsecond())
     }
 
-    pub fn union(&self, other: &Ranges) -> Ranges {
+    pub(crate) fn union(&self, other: &Ranges) -> Ranges {
         Ranges::from([&self.0[..], &other.0[..]].concat())
     }
 
-    pub fn intersection(&self, other: &Ranges) -> Ranges {
+    pub(crate) fn intersection(&self, other: &Ranges) -> Ranges {
         self.minus(&self.minus(other))
     }
 
-    pub fn minus(&self, other: &Ranges) -> Ranges {
+    pub(crate) fn minus(&self, other: &Ranges) -> Ranges {
         let mut left = Vec::new();
         for &[mut start, end] in &self.0 {
             let first = other.0.partition_point(|it| it[1] <= start);
@@ -113,11 +113,11 @@ impl Ranges {
         Ranges::from(left)
     }
 
-    pub fn add(&mut self, other: &Ranges) {
+    pub(crate) fn add(&mut self, other: &Ranges) {
         *self = self.union(other);
     }
 
-    pub fn remove(&mut self, other: &Ranges) {
+    pub(crate) fn remove(&mut self, other: &Ranges) {
         *self = self.minus(other);
     }
 }

@@ -48,12 +48,12 @@ pub(crate) struct Holes {
 
 impl Scheduled {
     /// The table property to which each commit adds its interval.
-    pub fn property(record: &Record) -> String {
+    pub(crate) fn property(record: &Record) -> String {
         format!("{INTERVALS_PREFIX}{}", record.position_name())
     }
 
     /// The schedule as it treats the intervals that it has missed.
-    pub fn catching_up(&self) -> Schedule {
+    pub(crate) fn catching_up(&self) -> Schedule {
         let mut schedule = self.schedule.clone();
         let fills = self.record.fills_holes() && !is_planted(Mutation::HoleForgotten);
         if schedule.catchup == Catchup::None && fills {
@@ -63,7 +63,7 @@ impl Scheduled {
     }
 
     /// Notes that rows of these times have changed in a table that the worker's rows depend on.
-    pub fn make_stale(&mut self, changed: &Ranges) {
+    pub(crate) fn make_stale(&mut self, changed: &Ranges) {
         let Scheduled { record, schedule, position, .. } = self;
         if changed.intersection(&position.known()).is_empty() || is_planted(Mutation::StaleIgnored)
         {
@@ -78,13 +78,13 @@ impl Scheduled {
     }
 
     /// The times whose rows a run of the interval replaces.
-    pub fn replaced_by(&self, interval: Interval) -> Ranges {
+    pub(crate) fn replaced_by(&self, interval: Interval) -> Ranges {
         if self.record.keeps_intervals() { interval.into() } else { Ranges::before(interval.end) }
     }
 
     /// The times among `past` that have to run with `times` and after them, since older rows would overwrite theirs.
     /// Whoever forces a merge says that intervals which have never run share no key with the later ones.
-    pub fn later(&self, times: &Ranges, past: &Ranges, is_forced: bool) -> Ranges {
+    pub(crate) fn later(&self, times: &Ranges, past: &Ranges, is_forced: bool) -> Ranges {
         let Scheduled { record, schedule, position, .. } = self;
         let is_exempt = is_forced && !record.has_mode(OutputMode::Replace);
         let ordered = if is_exempt { past.union(&position.lost) } else { Ranges::all() };
@@ -95,7 +95,7 @@ impl Scheduled {
     }
 
     /// `busy` are the times of unfinished and failed jobs. Those of `cancelled` jobs never run by themselves.
-    pub fn holes(&self, busy: &Ranges, cancelled: &Ranges, follows: bool) -> Holes {
+    pub(crate) fn holes(&self, busy: &Ranges, cancelled: &Ranges, follows: bool) -> Holes {
         let Scheduled { record, position, .. } = self;
         let open =
             if record.writes_tables() { Ranges::all().minus(busy) } else { Ranges::default() };
@@ -120,7 +120,7 @@ impl Scheduled {
     }
 
     /// Why the worker is incomplete, if it is. The first command of each cause repairs it.
-    pub fn mark(&self, holes: &Holes) -> Option<String> {
+    pub(crate) fn mark(&self, holes: &Holes) -> Option<String> {
         let name = &self.record.name;
         let mut causes = Vec::from_iter(self.position.trouble.clone());
         if let Some(Interval { start, end }) = self.first_range(&holes.missing) {
@@ -192,7 +192,7 @@ impl Scheduled {
     }
 
     /// A script may run this line unread, so it never has `--force` outside its comment.
-    pub fn redo_command(&self, times: &Ranges) -> Option<String> {
+    pub(crate) fn redo_command(&self, times: &Ranges) -> Option<String> {
         let range = self.first_range(times)?;
         let force = if self.record.can_repeat() { "" } else { ", and add --force" };
         let comment = self.preparation(range).map(|it| format!("  # {it}{force}"));
@@ -200,7 +200,7 @@ impl Scheduled {
     }
 
     /// Refuses a redo that could write rows or count them twice.
-    pub fn allow_redo(&self) -> Result<()> {
+    pub(crate) fn allow_redo(&self) -> Result<()> {
         let (record, name) = (&self.record, &self.record.name);
         let appending = record.outputs.values().find(|output| output.mode == OutputMode::Append);
         match appending.map(|output| &output.table).or(record.grants.write.first()) {
@@ -217,7 +217,7 @@ impl Scheduled {
     }
 
     /// The intervals that start in a range and have ended. There is at least one.
-    pub fn intervals_between(&self, from: &str, to: &str) -> Result<Vec<Interval>> {
+    pub(crate) fn intervals_between(&self, from: &str, to: &str) -> Result<Vec<Interval>> {
         let Scheduled { schedule, position, now, .. } = self;
         let (from, to) = (schedule.parse_time(from)?, schedule.parse_time(to)?);
         let (first, last) =

@@ -19,7 +19,7 @@ pub(super) struct Announced {
 }
 
 impl Announced {
-    pub fn read(event: &str) -> Result<Announced> {
+    pub(crate) fn read(event: &str) -> Result<Announced> {
         let event: Value = serde_json::from_str(event).map_err(unreadable)?;
         Announced::of(&event).ok_or_else(|| unreadable("it describes no commit"))
     }
@@ -46,7 +46,7 @@ impl Announced {
     }
 
     /// The position from which this event is the next.
-    pub fn before(self) -> Mark {
+    pub(crate) fn before(self) -> Mark {
         if self.is_reset {
             return Mark::unknown(&self.mark.table_uuid, self.mark.epoch - 1);
         }

@@ -23,7 +23,7 @@ pub(super) struct Mark {
 
 impl Mark {
     /// A state from which only a reset leads on.
-    pub fn unknown(table_uuid: &str, epoch: i64) -> Mark {
+    pub(crate) fn unknown(table_uuid: &str, epoch: i64) -> Mark {
         Mark { table_uuid: table_uuid.to_owned(), snapshot_id: Some(-1), timestamp_ms: 0, epoch }
     }
 }
@@ -63,23 +63,23 @@ pub(super) struct Branch<'a> {
 }
 
 impl<'a> Branch<'a> {
-    pub fn of(source: &'a Source) -> Branch<'a> {
+    pub(crate) fn of(source: &'a Source) -> Branch<'a> {
         Branch { table_uuid: source.table.identity(), snapshots: ancestors(&source.table), source }
     }
 
     /// Whether a snapshot was written with the schema of the mark's. `None` if the history does not tell.
-    pub fn has_schema_of(&self, mark: &Mark, snapshot: &Snapshot) -> Option<bool> {
+    pub(crate) fn has_schema_of(&self, mark: &Mark, snapshot: &Snapshot) -> Option<bool> {
         let schema_of = |id: i64| *self.source.schema_ids.get(&id)?;
         Some(schema_of(mark.snapshot_id?)? == schema_of(snapshot.id)?)
     }
 
     /// A column that has been replaced since the last commit that changed rows.
-    pub fn replaced_column(&self) -> Option<&Column> {
+    pub(crate) fn replaced_column(&self) -> Option<&Column> {
         let last = self.snapshots.iter().rfind(|it| !is_compaction(it))?;
         self.source.schemas.replaced_column(*self.source.schema_ids.get(&last.id)?)
     }
 
-    pub fn mark(&self, snapshot: Option<&Snapshot>, epoch: i64) -> Mark {
+    pub(crate) fn mark(&self, snapshot: Option<&Snapshot>, epoch: i64) -> Mark {
         Mark {
             table_uuid: self.table_uuid.to_owned(),
             snapshot_id: snapshot.map(|it| it.id),
@@ -88,13 +88,13 @@ impl<'a> Branch<'a> {
         }
     }
 
-    pub fn index_of(&self, mark: &Mark) -> Option<usize> {
+    pub(crate) fn index_of(&self, mark: &Mark) -> Option<usize> {
         let id = mark.snapshot_id.filter(|_| mark.table_uuid == self.table_uuid)?;
         self.snapshots.iter().position(|it| it.id == id)
     }
 
     /// The index of the snapshot after `mark`, or `None` if the history does not lead from there.
-    pub fn index_after(&self, mark: &Mark) -> Option<usize> {
+    pub(crate) fn index_after(&self, mark: &Mark) -> Option<usize> {
         let id = mark.snapshot_id.filter(|_| mark.table_uuid == self.table_uuid);
         if let Some(index) =
             id.and_then(|id| index_with_rows_of(&self.source.table, &self.snapshots, id))
@@ -108,7 +108,7 @@ impl<'a> Branch<'a> {
     }
 
     /// The newest state with the same rows, so that a quiet table's older snapshots can expire.
-    pub fn past_compactions(&self, mark: Mark) -> Mark {
+    pub(crate) fn past_compactions(&self, mark: Mark) -> Mark {
         let next = self.index_after(&mark).filter(|_| mark.snapshot_id.is_some());
         let later = &self.snapshots[next.unwrap_or(self.snapshots.len())..];
         // Passing a change of the schema would hide a replaced column from `/delta`.
@@ -121,7 +121,7 @@ impl<'a> Branch<'a> {
     }
 
     /// The state before the commits from a time on.
-    pub fn before(&self, since_ms: i64, epoch: i64) -> Mark {
+    pub(crate) fn before(&self, since_ms: i64, epoch: i64) -> Mark {
         let older =
             self.snapshots.iter().copied().take_while(|it| it.timestamp_ms < since_ms).last();
         if older.is_none() && self.snapshots.first().is_some_and(|it| it.parent_id.is_some()) {
@@ -132,7 +132,12 @@ impl<'a> Branch<'a> {
 
     /// The first step from `mark` towards the snapshot with the index `goal`, or else towards the current one.
     /// With `wants_existing`, a subscriber without rows gets them in one step.
-    pub fn step(&self, mark: &Mark, goal: Option<usize>, wants_existing: bool) -> Option<Step<'a>> {
+    pub(crate) fn step(
+        &self,
+        mark: &Mark,
+        goal: Option<usize>,
+        wants_existing: bool,
+    ) -> Option<Step<'a>> {
         let goal = goal.or(self.snapshots.len().checked_sub(1))?;
         let change_from =
             |start: usize| (start..=goal).find(|it| !is_compaction(self.snapshots[*it]));

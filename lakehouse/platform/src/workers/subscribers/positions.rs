@@ -94,7 +94,7 @@ pub(super) struct Advance {
 }
 
 impl Positions {
-    pub async fn load(workers: &Workers, record: &Record) -> Result<Positions> {
+    pub(crate) async fn load(workers: &Workers, record: &Record) -> Result<Positions> {
         // In the other order, a commit in between would look like an output that has gone back.
         let deployment = record.position_name().to_owned();
         let stored = document(workers, &deployment).read().await?.unwrap_or_default();
@@ -113,11 +113,11 @@ impl Positions {
     }
 
     /// Some may be repeated.
-    pub fn streams(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn streams(&self) -> impl Iterator<Item = &String> {
         self.stored.streams.keys().chain(self.outputs.iter().flat_map(|it| it.streams.keys()))
     }
 
-    pub fn get(&self, stream: &str) -> Option<&Position> {
+    pub(crate) fn get(&self, stream: &str) -> Option<&Position> {
         // If the catalog was restored or copied, the document may describe rows that an output does not have.
         let is_ahead = |entry: &Entry| {
             self.outputs.iter().any(|output| {
@@ -133,12 +133,12 @@ impl Positions {
     }
 
     /// The copies in the outputs.
-    pub fn committed(&self, stream: &str) -> Vec<&Position> {
+    pub(crate) fn committed(&self, stream: &str) -> Vec<&Position> {
         self.outputs.iter().filter_map(|it| it.position(stream)).collect()
     }
 
     /// An output that has lost rows or values of the worker, and has no earlier position to continue from.
-    pub fn undone_output(&self, stream: &str) -> Option<&TableName> {
+    pub(crate) fn undone_output(&self, stream: &str) -> Option<&TableName> {
         let entry = self.stored.streams.get(stream)?;
         let is_undone = |output: &&Output| {
             let Some(written) = entry.written.get(&output.table.to_string()) else { return false };
@@ -170,23 +170,23 @@ impl Positions {
     }
 
     /// Whether every output has become another table since the stream's last run.
-    pub fn are_outputs_new(&self, stream: &str) -> bool {
+    pub(crate) fn are_outputs_new(&self, stream: &str) -> bool {
         let Some(entry) = self.stored.streams.get(stream) else { return false };
         let is_new =
             |it: &Output| !entry.outputs.contains_key(&it.uuid) && it.position(stream).is_none();
         !entry.outputs.is_empty() && !self.outputs.is_empty() && self.outputs.iter().all(is_new)
     }
 
-    pub fn are_outputs_empty(&self) -> bool {
+    pub(crate) fn are_outputs_empty(&self) -> bool {
         self.outputs.iter().all(|it| it.history.is_empty())
     }
 
-    pub fn has_deploy_created_outputs(&self) -> bool {
+    pub(crate) fn has_deploy_created_outputs(&self) -> bool {
         self.outputs.iter().all(|it| it.others.contains_key(CREATED_BY))
     }
 
     /// Each output, and how far it has been checked for edits.
-    pub fn histories(&self) -> impl Iterator<Item = (&TableName, &History, Point)> {
+    pub(crate) fn histories(&self) -> impl Iterator<Item = (&TableName, &History, Point)> {
         self.outputs.iter().map(|it| (&it.table, &it.history, self.checked(it)))
     }
 
@@ -203,7 +203,7 @@ impl Positions {
     }
 
     /// Notes that the chosen outputs have been checked to their end.
-    pub async fn pass(
+    pub(crate) async fn pass(
         &self,
         workers: &Workers,
         is_chosen: impl Fn(&TableName) -> bool + Sync,
@@ -231,19 +231,19 @@ impl Positions {
     }
 
     /// A position that supersedes all that were loaded.
-    pub fn next(&self, at: Place) -> Position {
+    pub(crate) fn next(&self, at: Place) -> Position {
         let stored = self.stored.streams.values().map(|it| it.position.number);
         let committed =
             self.outputs.iter().flat_map(|it| it.streams.values()).map(|it| it.0.number);
         Position { number: stored.chain(committed).max().unwrap_or(0).saturating_add(1), at }
     }
 
-    pub fn advance(self, stream: &str, at: Place) -> Advance {
+    pub(crate) fn advance(self, stream: &str, at: Place) -> Advance {
         Advance { to: self.next(at), stream: stream.to_owned(), from: self }
     }
 
     /// Writes to the document, unless another process has got at least as far meanwhile.
-    pub async fn store(
+    pub(crate) async fn store(
         &mut self,
         workers: &Workers,
         stream: &str,
@@ -276,7 +276,7 @@ impl Positions {
     }
 
     /// The time from which a trigger without a subject gets commits. The first proposal stays.
-    pub async fn since_ms(&self, workers: &Workers, proposed: i64) -> Result<i64> {
+    pub(crate) async fn since_ms(&self, workers: &Workers, proposed: i64) -> Result<i64> {
         if let Some(since_ms) = self.stored.since_ms {
             return Ok(since_ms);
         }
@@ -290,7 +290,7 @@ impl Positions {
 
 impl Advance {
     /// What the commit to each output requires and sets.
-    pub fn for_outputs(&self) -> BTreeMap<TableName, harness::Position> {
+    pub(crate) fn for_outputs(&self) -> BTreeMap<TableName, harness::Position> {
         let change = |output: &Output| harness::Position {
             property: property(&self.from.deployment, &self.stream),
             expected: output.streams.get(&self.stream).map(|it| it.1.clone()),
@@ -300,7 +300,7 @@ impl Advance {
     }
 
     /// Records a run that has succeeded.
-    pub async fn store(mut self, workers: &Workers, record: &Record) -> Result<()> {
+    pub(crate) async fn store(mut self, workers: &Workers, record: &Record) -> Result<()> {
         self.from.outputs = load_outputs(workers, record).await?;
         // Storing would hide the loss. The next attempt gets a reset, or stops the queue.
         if let Some(table) = self.from.undone_output(&self.stream) {

@@ -34,7 +34,7 @@ pub(super) struct Subscriber<'a> {
 
 impl<'a> Subscriber<'a> {
     /// `None` if the record has no trigger for the table, whose name includes its catalog.
-    pub async fn load(
+    pub(crate) async fn load(
         workers: &'a Workers,
         record: &'a Record,
         table: &TableName,
@@ -50,26 +50,26 @@ impl<'a> Subscriber<'a> {
     }
 
     /// The event of the stream's first job.
-    pub fn head(&self) -> Result<Option<Announced>> {
+    pub(crate) fn head(&self) -> Result<Option<Announced>> {
         self.row.get::<_, Option<&str>>("event").map(Announced::read).transpose()
     }
 
     /// A time before the positions were read, by the database's clock.
-    pub fn loaded_at(&self) -> Timestamp {
+    pub(crate) fn loaded_at(&self) -> Timestamp {
         self.row.get("now")
     }
 
     /// When the stream's first job was made. The feed may have yet to make it.
-    pub fn waiting_since(&self) -> Timestamp {
+    pub(crate) fn waiting_since(&self) -> Timestamp {
         self.row.get::<_, Option<Timestamp>>("created_at").unwrap_or_else(|| self.loaded_at())
     }
 
-    pub fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         matches!(self.row.get::<_, Option<&str>>("state"), Some("failed" | "cancelled"))
     }
 
     /// Returns the position, and brings the document up to date with it.
-    pub async fn locate(&mut self, main: &Branch<'_>) -> Result<Mark> {
+    pub(crate) async fn locate(&mut self, main: &Branch<'_>) -> Result<Mark> {
         let (number, mark) = match self.stored(main.table_uuid) {
             Some((_, mark))
                 if self.wants_existing && self.positions.are_outputs_new(&self.stream) =>
@@ -97,7 +97,7 @@ impl<'a> Subscriber<'a> {
     }
 
     /// Moves the position without a run.
-    pub async fn move_to(&mut self, mark: Mark) -> Result<Mark> {
+    pub(crate) async fn move_to(&mut self, mark: Mark) -> Result<Mark> {
         let position = self.positions.next(Place::Table(mark.clone()));
         self.positions.store(self.workers, &self.stream, position).await?;
         Ok(mark)

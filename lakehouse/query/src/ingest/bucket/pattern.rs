@@ -6,7 +6,7 @@ use regex::Regex;
 const WILDCARDS: [char; 4] = ['*', '?', '[', '{'];
 
 /// A glob, or a folder with all that is below it.
-pub struct Pattern {
+pub(crate) struct Pattern {
     /// What all matching keys start with.
     pub prefix: String,
     /// Whether a match can have a slash after the prefix.
@@ -18,7 +18,7 @@ pub struct Pattern {
 
 impl Pattern {
     /// The error says what is wrong with the glob.
-    pub fn new(text: &str) -> Result<Self, String> {
+    pub(crate) fn new(text: &str) -> Result<Self, String> {
         let glob = match text.contains(WILDCARDS) {
             _ if text.is_empty() || text.ends_with('/') => format!("{text}**"),
             true => text.to_owned(),
@@ -39,7 +39,7 @@ impl Pattern {
         })
     }
 
-    pub fn matches(&self, key: &str) -> bool {
+    pub(crate) fn matches(&self, key: &str) -> bool {
         let is_skipped =
             |segment: &str| is_hidden(segment) && !self.segments.iter().any(|own| own == segment);
         self.regex.is_match(key) && !key.split('/').any(is_skipped)

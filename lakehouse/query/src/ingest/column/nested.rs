@@ -19,7 +19,7 @@ use crate::ingest::shown;
 
 /// The values, nulls included, that a batch may still take. Nulls need memory but no text, so the
 /// size of a block does not bound them.
-pub struct Budget {
+pub(crate) struct Budget {
     spent: usize,
     /// The values that need no further memory from the query.
     covered: usize,
@@ -32,17 +32,17 @@ impl Budget {
     const VALUE_BYTES: usize = 16;
 
     /// For rows that are not charged to a query.
-    pub fn full() -> Self {
+    pub(crate) fn full() -> Self {
         Self { spent: 0, covered: Self::VALUES_MAX, memory: None }
     }
 
     /// A batch of more than `usual_values` is charged to `memory` while it is built.
-    pub fn charged(memory: MemoryReservation, usual_values: usize) -> Self {
+    pub(crate) fn charged(memory: MemoryReservation, usual_values: usize) -> Self {
         Self { spent: 0, covered: usual_values.min(Self::VALUES_MAX), memory: Some(memory) }
     }
 
     #[inline]
-    pub fn spend(&mut self, values: usize) -> Result<(), String> {
+    pub(crate) fn spend(&mut self, values: usize) -> Result<(), String> {
         self.spent += values;
         if self.spent <= self.covered { Ok(()) } else { self.grow() }
     }
@@ -61,7 +61,7 @@ impl Budget {
 }
 
 /// Columns that grow together.
-pub struct Record {
+pub(crate) struct Record {
     pub columns: Vec<Column>,
     /// See [`width`].
     pub width: usize,
@@ -69,14 +69,18 @@ pub struct Record {
 }
 
 impl Record {
-    pub fn new(fields: &Fields, format: &Option<Arc<DateFormat>>) -> Self {
+    pub(crate) fn new(fields: &Fields, format: &Option<Arc<DateFormat>>) -> Self {
         let notation = Notation { format: format.clone(), ..Notation::default() };
         let columns = fields.iter().map(|field| Column::new(field.clone(), notation.clone()));
         Self { columns: columns.collect(), width: width(fields), names: Names::new(fields) }
     }
 
     /// Adds an object. The error has the key's number, from 1, and starts with the column's name.
-    pub fn push(&mut self, entries: &Entries, budget: &mut Budget) -> Result<(), (usize, String)> {
+    pub(crate) fn push(
+        &mut self,
+        entries: &Entries,
+        budget: &mut Budget,
+    ) -> Result<(), (usize, String)> {
         let rows = self.columns.first().map_or(0, |column| column.nulls.len());
         for (position, (key, value)) in entries.iter().enumerate() {
             let index = match self.columns.get(position) {

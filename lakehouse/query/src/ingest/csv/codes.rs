@@ -17,7 +17,7 @@ const SPELLINGS_MAX: usize = 1 << 16;
 
 /// Makes text of each of the `doubtful` columns in which two spellings would become one number.
 /// Each gets a note, since the next file may have the other spelling.
-pub async fn settle(
+pub(crate) async fn settle(
     parts: &[Part],
     fields: &mut [Field],
     doubtful: &[usize],
@@ -53,7 +53,7 @@ pub async fn settle(
 }
 
 /// The note for a column that may hold codes, but is read as numbers.
-pub fn number_note(name: &str) -> String {
+pub(crate) fn number_note(name: &str) -> String {
     format!(
         "column {} has fractions with and without trailing zeros, and was read as numbers; if 1.1 \
          and 1.10 are different codes there, name the column with the option text",

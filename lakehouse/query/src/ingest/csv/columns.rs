@@ -15,7 +15,7 @@ use crate::ingest::{invalid, shown};
 
 /// A field of the file and the column that it fills.
 #[derive(Clone)]
-pub struct Mapping {
+pub(crate) struct Mapping {
     /// Counted from 0.
     pub position: usize,
     pub name: String,
@@ -31,7 +31,7 @@ struct Named<'a> {
 }
 
 /// The columns to load, and the decimal mark.
-pub fn map(
+pub(crate) fn map(
     layout: &Layout,
     profiles: &[Profile],
     options: &Options,

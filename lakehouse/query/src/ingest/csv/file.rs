@@ -29,14 +29,14 @@ const SAMPLE_BYTES: u64 = MIB;
 const PADDED_COLUMNS_MAX: u64 = 8;
 
 /// What both passes need to read a block.
-pub struct BlockReader {
+pub(crate) struct BlockReader {
     pub layout: Layout,
     pub options: Options,
 }
 
 /// What a pass over some rows found.
 #[derive(Default)]
-pub struct Survey {
+pub(crate) struct Survey {
     pub profiles: Vec<Profile>,
     pub rows: u64,
     pub empty_rows: u64,
@@ -50,7 +50,7 @@ pub struct Survey {
 }
 
 /// A file whose rows all have the right shape.
-pub struct SurveyedFile {
+pub(crate) struct SurveyedFile {
     pub reader: Arc<BlockReader>,
     pub starts: Arc<[Start]>,
     pub survey: Survey,
@@ -58,13 +58,17 @@ pub struct SurveyedFile {
 
 impl BlockReader {
     /// Finds the layout. `table` has the existing columns.
-    pub async fn open(file: &Spool, options: Options, table: Option<Arc<Names>>) -> Result<Self> {
+    pub(crate) async fn open(
+        file: &Spool,
+        options: Options,
+        table: Option<Arc<Names>>,
+    ) -> Result<Self> {
         let file = file.clone();
         blocking(move |_| Self::new(&file, options, table.as_deref())).await
     }
 
     /// Checks the shape of every row, and profiles the values.
-    pub async fn survey_file(self, file: &Spool) -> Result<SurveyedFile> {
+    pub(crate) async fn survey_file(self, file: &Spool) -> Result<SurveyedFile> {
         let Layout { dialect, data, .. } = self.layout;
         let first = Start { offset: file.offset + data.offset, ..data };
         let padded = if self.options.short_rows { self.layout.names.len() as u64 } else { 1 };
@@ -181,7 +185,7 @@ impl BlockReader {
     }
 
     /// Converts a block that the survey has accepted. Each of `wanted` is a column and its source.
-    pub fn convert(
+    pub(crate) fn convert(
         &self,
         text: &str,
         first_line: u64,
@@ -214,7 +218,7 @@ impl BlockReader {
 }
 
 /// Whether the text starts and ends with a quote.
-pub fn is_enclosed(text: &str) -> bool {
+pub(crate) fn is_enclosed(text: &str) -> bool {
     matches!(text.as_bytes(), [b'"', .., b'"'])
 }
 

@@ -21,7 +21,7 @@ const MISSING: &[&str] = &["n/a", "#n/a", "na", "nan", "null", "none", "\\n", "-
 
 /// How a file is laid out.
 #[derive(Debug)]
-pub struct Layout {
+pub(crate) struct Layout {
     pub dialect: Dialect,
     /// The header's cells as written. Without a header, an empty name for each field.
     pub names: Vec<String>,
@@ -51,7 +51,7 @@ struct Sample<'a> {
 
 impl Layout {
     /// `text` is the start of the file, up to a line break. `table` has the existing columns.
-    pub fn detect(text: &str, options: &Options, table: Option<&Names>) -> Result<Self> {
+    pub(crate) fn detect(text: &str, options: &Options, table: Option<&Names>) -> Result<Self> {
         let (declared, top) = first_line(text, options.header)?;
         let below = comments::below(text, top, options);
         let delimiter = match options.delimiter.or(declared) {
@@ -320,7 +320,7 @@ impl Row<'_> {
 }
 
 /// Whether the cell is a number, a date or a boolean.
-pub fn is_value(cell: &Cell) -> bool {
+pub(crate) fn is_value(cell: &Cell) -> bool {
     let text = cell.text.trim();
     [Mark::Point, Mark::Comma].into_iter().any(|mark| Number::parse(text, mark).is_some())
         || date::readings(text, None) != [None; 2]

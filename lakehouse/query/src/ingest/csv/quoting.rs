@@ -11,7 +11,7 @@ use crate::ingest::options::{Escape, Options, Quote};
 use crate::ingest::spool::Spool;
 
 /// Surveys a file with the quoting that the options give, or else the one that fits.
-pub async fn survey(
+pub(crate) async fn survey(
     file: &Spool,
     options: &Options,
     table: Option<Arc<Names>>,

@@ -12,7 +12,7 @@ use crate::ingest::{COLUMNS_MAX, invalid};
 
 /// How cells are separated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Dialect {
+pub(crate) struct Dialect {
     pub delimiter: u8,
     /// Whether spaces before a cell belong to the delimiter, as in `1, "a"`.
     pub skips_spaces: bool,
@@ -23,7 +23,7 @@ pub struct Dialect {
 }
 
 #[derive(Clone, Debug)]
-pub struct Cell<'a> {
+pub(crate) struct Cell<'a> {
     pub text: Cow<'a, str>,
     pub quoted: bool,
     /// Whether spaces before it were skipped.
@@ -32,13 +32,13 @@ pub struct Cell<'a> {
 
 impl Cell<'_> {
     #[inline]
-    pub fn is_blank(&self) -> bool {
+    pub(crate) fn is_blank(&self) -> bool {
         self.text.trim_start().is_empty()
     }
 }
 
 /// The rows of some text that starts with a row.
-pub struct Rows<'a> {
+pub(crate) struct Rows<'a> {
     text: &'a str,
     dialect: Dialect,
     /// Where the last row started.
@@ -51,12 +51,12 @@ pub struct Rows<'a> {
 }
 
 impl<'a> Rows<'a> {
-    pub fn new(text: &'a str, line: u64, dialect: Dialect) -> Self {
+    pub(crate) fn new(text: &'a str, line: u64, dialect: Dialect) -> Self {
         Self { text, dialect, start: 0, offset: 0, line, empty_rows: 0 }
     }
 
     /// Puts the next row that is not empty into `cells`, and returns the line on which it starts.
-    pub fn read(&mut self, cells: &mut Vec<Cell<'a>>) -> Result<Option<u64>> {
+    pub(crate) fn read(&mut self, cells: &mut Vec<Cell<'a>>) -> Result<Option<u64>> {
         while self.offset < self.text.len() {
             let (line, rest) = (self.line, &self.text.as_bytes()[self.offset..]);
             if self.dialect.comment == Some(rest[0]) {
@@ -78,7 +78,7 @@ impl<'a> Rows<'a> {
 
     /// Whether the last row spans several lines that would each be a row of `width` fields if its
     /// quotes were ordinary characters.
-    pub fn joins_whole_lines(&self, width: usize) -> bool {
+    pub(crate) fn joins_whole_lines(&self, width: usize) -> bool {
         let text = &self.text.as_bytes()[self.start..self.offset];
         let lines = || text.split(|byte| matches!(byte, b'\n' | b'\r')).filter(|it| !it.is_empty());
         width > 1
@@ -155,7 +155,7 @@ impl<'a> Rows<'a> {
     }
 }
 
-pub const NEVER_CLOSED: &str = "the quote that opens this field is never closed";
+pub(crate) const NEVER_CLOSED: &str = "the quote that opens this field is never closed";
 const OTHER_QUOTING: &str = "pass escape=backslash if a backslash escapes quotes, or quote=none if \
                              quotes are ordinary characters";
 
@@ -165,7 +165,7 @@ fn error(line: u64, field: usize, reason: &str) -> QueryError {
 
 impl Dialect {
     /// The quoting and comments that the options give, or the usual ones.
-    pub fn new(delimiter: u8, options: &Options) -> Self {
+    pub(crate) fn new(delimiter: u8, options: &Options) -> Self {
         Self {
             delimiter,
             skips_spaces: delimiter != b' ',
@@ -177,7 +177,7 @@ impl Dialect {
 
     /// The offset after the last complete row, in bytes that start with a row. Only quotes are
     /// visited, which makes this much faster than reading the rows.
-    pub fn rows_end(self, bytes: &[u8]) -> Option<usize> {
+    pub(crate) fn rows_end(self, bytes: &[u8]) -> Option<usize> {
         let Some(quote) = self.quote else { return memrchr2(b'\n', b'\r', bytes).map(|at| at + 1) };
         let (mut end, mut at) = (None, 0);
         loop {

@@ -14,7 +14,7 @@ const TOTALS: &[&str] =
 
 /// The doubtful rows in a part of a file.
 #[derive(Default)]
-pub struct Strays {
+pub(crate) struct Strays {
     /// The first row that looks like a sum of others.
     totals: Option<Row>,
     /// What the last row looks like, unless it looks like data.
@@ -39,14 +39,14 @@ impl Row {
 
 impl Strays {
     #[inline]
-    pub fn add(&mut self, cells: &[Cell], line: u64) {
+    pub(crate) fn add(&mut self, cells: &[Cell], line: u64) {
         if self.totals.is_none() {
             self.totals = totals_label(cells).map(|label| Row::new(line, label));
         }
     }
 
     /// Examines the last row that was added.
-    pub fn end(&mut self, cells: &[Cell], line: u64, options: &Options) {
+    pub(crate) fn end(&mut self, cells: &[Cell], line: u64, options: &Options) {
         // Quotes mark the word as data. In a workbook, a range that names its last row does.
         let has_last_row = options.range.as_ref().is_some_and(|area| *area.rows.end() < u32::MAX);
         let is_bare = |label: &&Cell| {
@@ -65,13 +65,13 @@ impl Strays {
     }
 
     /// Adds the findings of a later part that has rows.
-    pub fn merge(&mut self, later: Self) {
+    pub(crate) fn merge(&mut self, later: Self) {
         self.totals = self.totals.take().or(later.totals);
         self.last = later.last;
     }
 
     /// Fails for totals at the end, as loading them would double every later sum.
-    pub fn report(&self, options: &Options, notes: &mut Vec<String>) -> Result<()> {
+    pub(crate) fn report(&self, options: &Options, notes: &mut Vec<String>) -> Result<()> {
         let finding = |Row { line, label }: &Row, what: &str| {
             format!("line {line} starts with {label} and looks like {what}")
         };
@@ -113,7 +113,7 @@ fn totals_label<'a, 'b>(cells: &'a [Cell<'b>]) -> Option<&'a Cell<'b>> {
 
 /// Fails if the row is the header again, as in files that were joined with `cat`.
 #[inline]
-pub fn refuse_header(layout: &Layout, cells: &[Cell], line: u64) -> Result<()> {
+pub(crate) fn refuse_header(layout: &Layout, cells: &[Cell], line: u64) -> Result<()> {
     let (Some(header), [first, names @ ..]) = (layout.header_line, &layout.names[..]) else {
         return Ok(());
     };
@@ -133,7 +133,7 @@ pub fn refuse_header(layout: &Layout, cells: &[Cell], line: u64) -> Result<()> {
 
 /// Fails for a comment among the rows of a file whose comments at the top were skipped.
 #[inline]
-pub fn refuse_comment(layout: &Layout, cells: &[Cell], line: u64) -> Result<()> {
+pub(crate) fn refuse_comment(layout: &Layout, cells: &[Cell], line: u64) -> Result<()> {
     if !layout.has_comments || cells[0].quoted || !cells[0].text.starts_with("# ") {
         return Ok(());
     }

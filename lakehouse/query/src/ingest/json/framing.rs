@@ -14,7 +14,7 @@ use crate::ingest::{invalid, shown};
 const SAMPLE_BYTES: u64 = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Framing {
+pub(crate) enum Framing {
     Lines,
     /// Objects that may span lines, as `jq` prints them.
     Sequence,
@@ -24,7 +24,7 @@ pub enum Framing {
 
 impl Framing {
     /// The framing, the file without the end of an array, and where its first row starts.
-    pub fn detect(mut file: Spool) -> Result<(Self, Spool, Start)> {
+    pub(crate) fn detect(mut file: Spool) -> Result<(Self, Spool, Start)> {
         let sample = file.read(file.offset, SAMPLE_BYTES)?;
         let content = sample.trim_ascii_start();
         if !content.starts_with(b"[") {
@@ -51,7 +51,7 @@ impl Framing {
 
     /// The offset after at most `rows_max` complete rows, in bytes that start with a row.
     /// A row of an array ends with its comma.
-    pub fn rows_end(self, bytes: &[u8], rows_max: usize) -> Option<usize> {
+    pub(crate) fn rows_end(self, bytes: &[u8], rows_max: usize) -> Option<usize> {
         if self == Self::Lines {
             return line_ends(bytes).take(rows_max).last();
         }

@@ -19,7 +19,7 @@ use crate::ingest::{COLUMNS_MAX, shown};
 const DEPTH_MAX: usize = 16;
 
 /// The state of a walk through one block.
-pub struct Walk<'a> {
+pub(crate) struct Walk<'a> {
     pub line: u64,
     pub date_format: Option<&'a DateFormat>,
     /// False if only the keys of each row are wanted.
@@ -30,7 +30,7 @@ pub struct Walk<'a> {
 
 /// The keys of some objects, in the order of their first occurrence.
 #[derive(Default)]
-pub struct Keys {
+pub(crate) struct Keys {
     pub keys: Vec<Key>,
     indexes: HashMap<String, usize>,
     /// The folded names. They are fewer than the keys if some differ only in letter case.
@@ -39,7 +39,7 @@ pub struct Keys {
     twins: HashSet<String>,
 }
 
-pub struct Key {
+pub(crate) struct Key {
     pub name: String,
     /// Where it first occurs.
     pub line: u64,
@@ -55,7 +55,12 @@ struct Shape {
 }
 
 impl Keys {
-    pub fn add(&mut self, entries: &Entries, walk: &mut Walk, depth: usize) -> Result<(), String> {
+    pub(crate) fn add(
+        &mut self,
+        entries: &Entries,
+        walk: &mut Walk,
+        depth: usize,
+    ) -> Result<(), String> {
         for (position, (name, value)) in entries.iter().enumerate() {
             let index = match self.keys.get(position) {
                 Some(key) if key.name == *name => position,
@@ -95,7 +100,7 @@ impl Keys {
     }
 
     /// Adds the keys of a later block.
-    pub fn merge(&mut self, later: Self, walk: &mut Walk) -> Result<(), String> {
+    pub(crate) fn merge(&mut self, later: Self, walk: &mut Walk) -> Result<(), String> {
         self.twins.extend(later.twins);
         for key in later.keys {
             walk.line = key.line;
@@ -108,7 +113,7 @@ impl Keys {
     /// The columns of a new table, or the fields of the struct at `path`.
     /// Other engines cannot tell columns apart by letter case. So keys that differ only in it share a column,
     /// unless they meet in one object; then all but the first are renamed.
-    pub fn infer(self, path: &str, notes: &mut Vec<String>) -> Fields {
+    pub(crate) fn infer(self, path: &str, notes: &mut Vec<String>) -> Fields {
         let mut columns: Vec<(String, Shape)> = Vec::new();
         let mut indexes: HashMap<String, usize> = HashMap::default();
         let mut spellings: HashMap<String, usize> = HashMap::default();

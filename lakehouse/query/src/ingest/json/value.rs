@@ -11,9 +11,9 @@ use serde_json::value::RawValue;
 use crate::ingest::shown;
 
 /// An object's keys and values, in the order written.
-pub type Entries<'a> = Vec<(Cow<'a, str>, &'a RawValue)>;
+pub(crate) type Entries<'a> = Vec<(Cow<'a, str>, &'a RawValue)>;
 
-pub enum Value<'a> {
+pub(crate) enum Value<'a> {
     Null,
     String(Cow<'a, str>),
     Object(Entries<'a>),
@@ -23,7 +23,7 @@ pub enum Value<'a> {
 }
 
 impl<'a> Value<'a> {
-    pub fn parse(raw: &'a RawValue) -> Result<Self, String> {
+    pub(crate) fn parse(raw: &'a RawValue) -> Result<Self, String> {
         let text = raw.get();
         let opened = match text.as_bytes().first() {
             Some(b'{') => object(text).map(Self::Object),
@@ -34,7 +34,7 @@ impl<'a> Value<'a> {
     }
 
     #[inline]
-    pub fn scalar(raw: &'a RawValue) -> Result<Self, String> {
+    pub(crate) fn scalar(raw: &'a RawValue) -> Result<Self, String> {
         let text = raw.get();
         match text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
             Some(inner) if !inner.contains('\\') => Ok(Self::String(inner.into())),
@@ -48,25 +48,25 @@ impl<'a> Value<'a> {
 }
 
 /// Parses text that is exactly one object.
-pub fn object(text: &str) -> serde_json::Result<Entries<'_>> {
+pub(crate) fn object(text: &str) -> serde_json::Result<Entries<'_>> {
     serde_json::from_str(text).map(|Object(entries)| entries)
 }
 
 /// Parses the object at the start of `text`, and returns it with its length.
-pub fn first_object(text: &str) -> serde_json::Result<(Entries<'_>, usize)> {
+pub(crate) fn first_object(text: &str) -> serde_json::Result<(Entries<'_>, usize)> {
     let mut objects = serde_json::Deserializer::from_str(text).into_iter();
     let Object(entries) = objects.next().unwrap_or_else(|| serde_json::from_str(text))?;
     Ok((entries, objects.byte_offset()))
 }
 
 /// The error without its position, which counts from the start of the value and not of the file.
-pub fn reason(error: &serde_json::Error) -> String {
+pub(crate) fn reason(error: &serde_json::Error) -> String {
     let message = error.to_string();
     message.rsplit_once(" at line ").map_or(message.as_str(), |(reason, _)| reason).to_owned()
 }
 
 /// The word at which parsing `json` failed, if it is Python's spelling of a float that is not finite.
-pub fn not_finite(json: &[u8], error: &serde_json::Error) -> Option<&'static str> {
+pub(crate) fn not_finite(json: &[u8], error: &serde_json::Error) -> Option<&'static str> {
     let line = json.split(|byte| *byte == b'\n').nth(error.line().checked_sub(1)?)?;
     let rest = line.get(error.column().saturating_sub(1)..)?;
     ["NaN", "Infinity"].into_iter().find(|word| rest.starts_with(word.as_bytes()))

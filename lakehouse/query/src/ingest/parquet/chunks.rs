@@ -28,7 +28,7 @@ const GAP_BYTES_MAX: u64 = KIB;
 
 /// Some column chunks of a file. Clones share their windows.
 #[derive(Clone)]
-pub struct Chunks(Arc<Shared>);
+pub(crate) struct Chunks(Arc<Shared>);
 
 struct Shared {
     input: Input,
@@ -46,7 +46,10 @@ struct Region {
 }
 
 impl Chunks {
-    pub fn new<'a>(input: &Input, chunks: impl Iterator<Item = &'a ColumnChunkMetaData>) -> Self {
+    pub(crate) fn new<'a>(
+        input: &Input,
+        chunks: impl Iterator<Item = &'a ColumnChunkMetaData>,
+    ) -> Self {
         let mut ranges: Vec<Range<u64>> = chunks.map(range_of).collect();
         ranges.sort_by_key(|range| range.start);
         let all_bytes = spool::block_bytes(&input.runtime) * WINDOW_BLOCKS;
@@ -72,13 +75,13 @@ impl Chunks {
     }
 
     /// The most memory that the windows take, apart from pages that are larger.
-    pub fn window_bytes(&self) -> u64 {
+    pub(crate) fn window_bytes(&self) -> u64 {
         let lengths = self.0.regions.iter().map(|region| region.range.end - region.range.start);
         lengths.map(|length| length.min(self.0.window_bytes)).sum()
     }
 
     /// Runs the decoder on these bytes.
-    pub fn decoded<T, E: Display>(&self, work: impl FnOnce() -> Result<T, E>) -> Result<T> {
+    pub(crate) fn decoded<T, E: Display>(&self, work: impl FnOnce() -> Result<T, E>) -> Result<T> {
         decoded(work).map_err(|error| self.0.failure.get().cloned().unwrap_or(error))
     }
 
@@ -106,23 +109,23 @@ impl Chunks {
 }
 
 /// Where the footer says that a chunk is.
-pub fn range_of(chunk: &ColumnChunkMetaData) -> Range<u64> {
+pub(crate) fn range_of(chunk: &ColumnChunkMetaData) -> Range<u64> {
     let start = chunk.dictionary_page_offset().unwrap_or(chunk.data_page_offset()).unsigned_abs();
     start..start.saturating_add(chunk.compressed_size().unsigned_abs())
 }
 
 /// Reads from a blocking thread.
-pub fn read(input: &Input, range: Range<u64>) -> Result<Bytes> {
+pub(crate) fn read(input: &Input, range: Range<u64>) -> Result<Bytes> {
     Handle::current().block_on(input.read(range.start, range.end - range.start))
 }
 
 /// Runs the decoder, which panics on some damaged files.
-pub fn decoded<T, E: Display>(work: impl FnOnce() -> Result<T, E>) -> Result<T> {
+pub(crate) fn decoded<T, E: Display>(work: impl FnOnce() -> Result<T, E>) -> Result<T> {
     let result = catch_unwind(AssertUnwindSafe(work)).map_err(|_| damaged("a page is invalid"))?;
     result.map_err(damaged)
 }
 
-pub fn damaged(cause: impl Display) -> QueryError {
+pub(crate) fn damaged(cause: impl Display) -> QueryError {
     invalid(format!("the file is truncated, damaged or not Parquet ({cause}); write it again"))
 }
 
@@ -145,7 +148,7 @@ impl ChunkReader for Chunks {
 }
 
 /// Reads the header of a page.
-pub struct Cursor {
+pub(crate) struct Cursor {
     chunks: Chunks,
     /// The offset after `buffer`.
     next: u64,

@@ -18,26 +18,26 @@ use crate::ingest::shown;
 use crate::write;
 
 /// The digits of any 64-bit number.
-pub const LONG_DIGITS: u8 = 20;
+pub(crate) const LONG_DIGITS: u8 = 20;
 /// A duration in seconds, whichever unit it was stored in.
 const SECONDS: DataType = DataType::Decimal128(28, 9);
 const EXTENSION_KEY: &str = "ARROW:extension:name";
 const UUID: &str = "arrow.uuid";
 
 /// Walks the fields of one file, in the order of its primitive columns.
-pub struct Typer<'a> {
+pub(crate) struct Typer<'a> {
     examiner: Examiner<'a>,
     next_leaf: usize,
     pub notes: Vec<String>,
 }
 
 impl<'a> Typer<'a> {
-    pub fn new(examiner: Examiner<'a>) -> Self {
+    pub(crate) fn new(examiner: Examiner<'a>) -> Self {
         Self { examiner, next_leaf: 0, notes: Vec::new() }
     }
 
     /// The fields to decode, and the columns that they become. `path` is that of their struct.
-    pub fn fields(&mut self, stored: &Fields, path: &str) -> Result<(Fields, Fields)> {
+    pub(crate) fn fields(&mut self, stored: &Fields, path: &str) -> Result<(Fields, Fields)> {
         let mut namer = Namer::new(stored.iter().map(|field| field.name().as_str()));
         let (mut decoded, mut columns) = (Vec::new(), Vec::new());
         for (position, field) in stored.iter().enumerate() {
@@ -106,7 +106,7 @@ impl<'a> Typer<'a> {
     }
 }
 
-pub fn map_of(key: &Field, value: FieldRef) -> DataType {
+pub(crate) fn map_of(key: &Field, value: FieldRef) -> DataType {
     let pair = [Arc::new(key.clone().with_nullable(false)), value];
     DataType::Map(Arc::new(Field::new_struct("entries", pair, false)), false)
 }
@@ -157,7 +157,7 @@ fn column_type(decoded: &DataType, leaf: Leaf) -> DataType {
 }
 
 /// A decoded array in the type that [`Typer::fields`] gave its column. Fields keep their position.
-pub fn convert(array: &ArrayRef, to: &DataType, name: &str) -> Result<ArrayRef> {
+pub(crate) fn convert(array: &ArrayRef, to: &DataType, name: &str) -> Result<ArrayRef> {
     let nulls = array.nulls().cloned();
     Ok(match (array.data_type(), to) {
         (from, to) if from == to => array.clone(),

@@ -34,9 +34,9 @@ const PAGE_BYTES: u64 = MIB;
 const ZSTD_BYTES: u64 = 160 * KIB;
 
 /// Decoded columns in the order of the file, and their number of rows.
-pub type Rows = (Vec<ArrayRef>, usize);
+pub(crate) type Rows = (Vec<ArrayRef>, usize);
 
-pub struct Decoder {
+pub(crate) struct Decoder {
     input: Input,
     metadata: ArrowReaderMetadata,
     /// The primitive columns of each wanted one.
@@ -62,7 +62,7 @@ struct Group {
 
 impl Decoder {
     /// `roots` are the ascending indexes of the wanted columns.
-    pub fn new(
+    pub(crate) fn new(
         input: Input,
         metadata: ArrowReaderMetadata,
         roots: &[usize],
@@ -84,7 +84,7 @@ impl Decoder {
     }
 
     /// The next batch. Call it on a blocking thread.
-    pub fn next(&mut self, stop: &Stop) -> Result<Option<Rows>> {
+    pub(crate) fn next(&mut self, stop: &Stop) -> Result<Option<Rows>> {
         self.batch_memory.free();
         let mut group = loop {
             match self.group.take() {

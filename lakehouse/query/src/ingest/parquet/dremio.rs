@@ -10,7 +10,7 @@ const PATH: [u64; 4] = [4, 1, 3, 15];
 const DEPTH_MAX: usize = 16;
 
 /// A copy of the footer without meaning in those fields, unless it is damaged.
-pub fn without_own_fields(footer: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn without_own_fields(footer: &[u8]) -> Option<Vec<u8>> {
     let mut walk = Walk { bytes: footer.to_vec(), at: 0, path: Vec::new() };
     walk.value(STRUCT, 0)?;
     Some(walk.bytes)

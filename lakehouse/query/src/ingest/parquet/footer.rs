@@ -29,7 +29,7 @@ const EXPANSION: usize = 8;
 const DICTIONARY_HEADER_BYTES_MAX: u64 = 100;
 
 /// The footer, whose size is added to `memory`. Call it on a blocking thread.
-pub fn load(input: &Input, memory: &MemoryReservation) -> Result<Arc<ParquetMetaData>> {
+pub(crate) fn load(input: &Input, memory: &MemoryReservation) -> Result<Arc<ParquetMetaData>> {
     let length = input.length();
     let tail = read(input, length.saturating_sub(TAIL_BYTES)..length)?;
     let footer_bytes = match tail.last_chunk::<TRAILER_BYTES>() {

@@ -21,7 +21,7 @@ const STEP_ROWS: usize = 8192;
 
 /// One primitive column.
 #[derive(Clone, Copy, Default)]
-pub struct Leaf {
+pub(crate) struct Leaf {
     pub is_int96: bool,
     pub is_uuid: bool,
     /// Its times have, or may have, digits beyond microseconds.
@@ -31,7 +31,7 @@ pub struct Leaf {
 }
 
 /// Examines the columns of one file.
-pub struct Examiner<'a> {
+pub(crate) struct Examiner<'a> {
     pub input: &'a Input,
     pub footer: &'a ParquetMetaData,
     /// Whether to read times that are declared as nanoseconds, to see if microseconds would do.
@@ -41,7 +41,7 @@ pub struct Examiner<'a> {
 
 impl Examiner<'_> {
     /// The column at `index`, which the decoder takes for `data_type`.
-    pub fn leaf(&self, index: usize, data_type: &DataType) -> Result<Leaf> {
+    pub(crate) fn leaf(&self, index: usize, data_type: &DataType) -> Result<Leaf> {
         let column = self.footer.file_metadata().schema_descr().column(index);
         let mut leaf = Leaf {
             is_int96: column.physical_type() == Type::INT96,

@@ -19,7 +19,7 @@ use super::Layout;
 use crate::ingest::source::Wanted;
 
 /// The indexes of the row groups to read.
-pub fn row_groups(footer: &ParquetMetaData, layout: &Layout, wanted: &Wanted) -> Vec<usize> {
+pub(crate) fn row_groups(footer: &ParquetMetaData, layout: &Layout, wanted: &Wanted) -> Vec<usize> {
     let count = footer.num_row_groups();
     let mut plan = RowGroupAccessPlanFilter::new(ParquetAccessPlan::new_all(count));
     let fields = layout.decoded.fields().iter().zip(&layout.names);

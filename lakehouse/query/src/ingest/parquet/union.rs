@@ -14,7 +14,7 @@ use crate::ingest::source::Goal;
 use crate::type_names::type_name;
 
 /// The columns of both. The error names a column whose types have no common one.
-pub fn fields(known: &Fields, later: &Fields, path: &str) -> Result<Fields, String> {
+pub(crate) fn fields(known: &Fields, later: &Fields, path: &str) -> Result<Fields, String> {
     let (names, mut united) = (Names::new(known), known.to_vec());
     for field in later {
         match names.get(field.name()) {
@@ -80,7 +80,12 @@ fn digits(data_type: &DataType) -> Option<(u8, u8)> {
 }
 
 /// The field with text in place of what `goal` has no type for.
-pub fn storable(field: &FieldRef, path: &str, goal: &Goal, notes: &mut Vec<String>) -> FieldRef {
+pub(crate) fn storable(
+    field: &FieldRef,
+    path: &str,
+    goal: &Goal,
+    notes: &mut Vec<String>,
+) -> FieldRef {
     use DataType::{Decimal256, List, Map, Null, Struct, Time64, Timestamp, Utf8};
     let is_for_table = matches!(goal, Goal::NewTable);
     let mut text = |reason: &str| {

@@ -19,7 +19,7 @@ const SPARE_DIGITS: i32 = 2;
 
 impl Profile {
     /// The type of the column `name`. Adds a note if it stays text for a reason worth knowing.
-    pub fn infer(
+    pub(crate) fn infer(
         &self,
         name: &str,
         mark: Mark,
@@ -112,7 +112,7 @@ impl Profile {
     }
 
     /// A CSV value that a number would change if it is a code, such as `01234` or `12E3`.
-    pub fn possible_code(&self) -> Option<&Example> {
+    pub(crate) fn possible_code(&self) -> Option<&Example> {
         self.firsts[Kind::Identifier as usize].as_ref().or(self.code(Format::Csv))
     }
 

@@ -9,14 +9,14 @@ const LETTERS: u32 = 26;
 
 /// A rectangle of cells.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Area {
+pub(crate) struct Area {
     pub rows: RangeInclusive<u32>,
     pub columns: RangeInclusive<u32>,
 }
 
 impl Area {
     /// A corner without a row extends to the sheet's edge.
-    pub fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let text = text.trim().replace('$', "").to_ascii_uppercase();
         let (first, last) = text.split_once(':')?;
         let (first, last) = (corner(first, 0)?, corner(last, u32::MAX)?);
@@ -24,7 +24,7 @@ impl Area {
         (!area.rows.is_empty() && !area.columns.is_empty()).then_some(area)
     }
 
-    pub fn contains(&self, (row, column): (u32, u32)) -> bool {
+    pub(crate) fn contains(&self, (row, column): (u32, u32)) -> bool {
         self.rows.contains(&row) && self.columns.contains(&column)
     }
 }
@@ -42,7 +42,7 @@ fn corner(text: &str, default_row: u32) -> Option<(u32, u32)> {
 }
 
 /// A name such as `B3`.
-pub fn cell_name((row, column): (u32, u32)) -> String {
+pub(crate) fn cell_name((row, column): (u32, u32)) -> String {
     let (mut name, mut rest) = ((u64::from(row) + 1).to_string(), Some(column));
     while let Some(number) = rest {
         name.insert(0, char::from(b'A' + (number % LETTERS) as u8));

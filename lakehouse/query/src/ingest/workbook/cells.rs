@@ -21,14 +21,14 @@ const PLAIN_NUMBER_MIN: f64 = 1e-9;
 
 /// What the user should know about a cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Doubt {
+pub(crate) enum Doubt {
     Error,
     NoDate,
     LongNumber,
 }
 
 impl Doubt {
-    pub fn description(self) -> &'static str {
+    pub(crate) fn description(self) -> &'static str {
         match self {
             Self::Error => "errors such as #N/A are text, unless the option null names them",
             Self::NoDate => "numbers that have a date's format but are no date stay numbers",
@@ -40,7 +40,7 @@ impl Doubt {
 }
 
 /// A cell as it is written.
-pub struct Written<'a> {
+pub(crate) struct Written<'a> {
     pub text: Cow<'a, str>,
     /// Whether it is not to be taken for a number or a boolean.
     pub is_text: bool,
@@ -59,7 +59,7 @@ impl<'a> Written<'a> {
 
 /// What a number format says about the meaning of a number.
 #[derive(Default)]
-pub struct NumberFormat {
+pub(crate) struct NumberFormat {
     has_date: bool,
     has_time: bool,
     /// A format that pads with zeros, such as `00000` or `000-00-0000`.
@@ -67,7 +67,7 @@ pub struct NumberFormat {
 }
 
 impl NumberFormat {
-    pub fn parse(code: &str) -> Self {
+    pub(crate) fn parse(code: &str) -> Self {
         // The first section without colours, conditions and locales; and that without its literal text.
         let (mut visible, mut symbols) = (String::new(), String::new());
         let mut characters = code.chars();
@@ -95,14 +95,14 @@ impl NumberFormat {
     }
 }
 
-pub fn is_blank(value: &DataRef) -> bool {
+pub(crate) fn is_blank(value: &DataRef) -> bool {
     match value {
         DataRef::String(text) => text.is_empty(),
         other => matches!(other, DataRef::Empty | DataRef::SharedString("")),
     }
 }
 
-pub fn write<'a>(value: &'a DataRef, format: &NumberFormat, is_1904: bool) -> Written<'a> {
+pub(crate) fn write<'a>(value: &'a DataRef, format: &NumberFormat, is_1904: bool) -> Written<'a> {
     match value {
         DataRef::Empty => Written::text(""),
         DataRef::SharedString(text) => Written::text(*text),

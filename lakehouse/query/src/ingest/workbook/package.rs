@@ -23,7 +23,7 @@ const KEPT_PARTS: [(&str, u64); 2] = [("sharedstrings.xml", 2), ("styles.xml", 8
 const SAVE_AS: &str = "save it as an Excel workbook (.xlsx) or as CSV";
 
 /// An open workbook.
-pub struct Package<'a> {
+pub(crate) struct Package<'a> {
     pub book: Xlsx<Guarded<'a>>,
     pub file: &'a Spool,
     /// `query.upload_bytes`.
@@ -34,7 +34,7 @@ pub struct Package<'a> {
 }
 
 impl<'a> Package<'a> {
-    pub fn open(file: &'a Spool, bytes_max: u64, stop: &'a Stop) -> Result<Self> {
+    pub(crate) fn open(file: &'a Spool, bytes_max: u64, stop: &'a Stop) -> Result<Self> {
         if file.start()?.starts_with(COMPOUND_MAGIC) {
             return Err(invalid(match Xlsx::new(Guarded::new(file, stop)?) {
                 Err(XlsxError::Password) => {
@@ -90,12 +90,12 @@ fn verify(reader: Guarded, bytes_max: u64, memory: &MemoryReservation) -> Result
     Ok(awaits_calculation)
 }
 
-pub fn unreadable(cause: impl Display) -> QueryError {
+pub(crate) fn unreadable(cause: impl Display) -> QueryError {
     invalid(format!("the Excel workbook is truncated or damaged ({cause}); save and send it again"))
 }
 
 /// Reads a temporary file while the query may go on. Readers of one file share its position.
-pub struct Guarded<'a> {
+pub(crate) struct Guarded<'a> {
     file: BufReader<&'a File>,
     stop: &'a Stop,
 }

@@ -21,7 +21,7 @@ const ROWS_MAX: u32 = 1 << 24;
 /// A row and a column, from 0.
 type Position = (u32, u32);
 
-pub fn convert(
+pub(crate) fn convert(
     package: &mut Package,
     sheet: &str,
     options: &Options,

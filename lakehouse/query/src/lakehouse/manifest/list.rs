@@ -8,11 +8,11 @@ use super::unreadable;
 use crate::error::Result;
 
 /// The manifests of one snapshot.
-pub struct ManifestList(Vec<ManifestFile>);
+pub(crate) struct ManifestList(Vec<ManifestFile>);
 
 impl ManifestList {
     /// In the order of the file.
-    pub fn entries(&self) -> &[ManifestFile] {
+    pub(crate) fn entries(&self) -> &[ManifestFile] {
         &self.0
     }
 

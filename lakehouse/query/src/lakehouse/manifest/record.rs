@@ -13,7 +13,7 @@ pub(super) type Decoded<T> = Result<T, String>;
 pub(super) struct Record<'a>(pub &'a [Field<'a>]);
 
 impl<'a> Record<'a> {
-    pub fn of(value: &'a Value<'a>) -> Option<Self> {
+    pub(crate) fn of(value: &'a Value<'a>) -> Option<Self> {
         match value {
             Value::Record(fields) => Some(Self(fields)),
             _ => None,
@@ -21,7 +21,7 @@ impl<'a> Record<'a> {
     }
 
     /// The value of a field, after `convert`, which gives `None` for a value of the wrong type.
-    pub fn optional<T>(
+    pub(crate) fn optional<T>(
         self,
         (id, name): Key,
         convert: impl FnOnce(&'a Value<'a>) -> Option<T>,
@@ -34,7 +34,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    pub fn required<T>(
+    pub(crate) fn required<T>(
         self,
         key: Key,
         convert: impl FnOnce(&'a Value<'a>) -> Option<T>,
@@ -43,7 +43,7 @@ impl<'a> Record<'a> {
     }
 
     /// A list, each item after `convert`.
-    pub fn list<T>(
+    pub(crate) fn list<T>(
         self,
         key: Key,
         convert: impl Fn(&'a Value<'a>) -> Option<T>,
@@ -55,7 +55,7 @@ impl<'a> Record<'a> {
     }
 
     /// A map from field IDs, which Avro holds as a list of pairs.
-    pub fn map(self, key: Key) -> Decoded<Vec<(i32, &'a Value<'a>)>> {
+    pub(crate) fn map(self, key: Key) -> Decoded<Vec<(i32, &'a Value<'a>)>> {
         let pairs = self.list(key, |pair| {
             let fields = Self::of(pair)?.0;
             let member = |name: &str| fields.iter().find(|field| field.name == name);
@@ -65,7 +65,7 @@ impl<'a> Record<'a> {
     }
 
     /// A count, which some writers set to -1 if they do not know it.
-    pub fn count<T: TryFrom<i64>>(self, key: Key) -> Decoded<Option<T>> {
+    pub(crate) fn count<T: TryFrom<i64>>(self, key: Key) -> Decoded<Option<T>> {
         Ok(self.optional(key, integer::<i64>)?.and_then(|count| count.try_into().ok()))
     }
 }

@@ -21,14 +21,14 @@ use crate::operators::replacement::Task;
 
 /// Which rows count for an aggregate.
 #[derive(Debug, PartialEq)]
-pub struct Mark {
+pub(crate) struct Mark {
     /// The argument of `DISTINCT`. Without it, every row of the input counts that passes the filter.
     pub value: Option<Expression>,
     pub filter: Option<Expression>,
 }
 
 #[derive(Debug)]
-pub struct Layout {
+pub(crate) struct Layout {
     pub schema: SchemaRef,
     /// The positions of the keys.
     pub keys: Range<usize>,
@@ -37,7 +37,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    pub fn new(input: &Schema, group_by: PhysicalGroupBy, marks: Vec<Mark>) -> Result<Self> {
+    pub(crate) fn new(input: &Schema, group_by: PhysicalGroupBy, marks: Vec<Mark>) -> Result<Self> {
         let mut fields: Vec<Field> =
             input.fields().iter().map(|it| Field::clone(it).with_nullable(true)).collect();
         fields.extend(group_by.group_schema(input)?.fields().iter().map(|it| Field::clone(it)));
@@ -51,16 +51,16 @@ impl Layout {
         Ok(Self { schema, keys, group_by, marks })
     }
 
-    pub fn mark_position(&self, mark: usize) -> usize {
+    pub(crate) fn mark_position(&self, mark: usize) -> usize {
         self.keys.end + 2 * mark
     }
 
-    pub fn column(&self, position: usize) -> Expression {
+    pub(crate) fn column(&self, position: usize) -> Expression {
         Arc::new(Column::new(self.schema.field(position).name(), position))
     }
 
     /// An empty set for each mark that has a value.
-    pub fn new_sets(&self, task: &Task) -> Result<Vec<Option<Seen>>> {
+    pub(crate) fn new_sets(&self, task: &Task) -> Result<Vec<Option<Seen>>> {
         let new_set = |index: usize| {
             let positions = self.keys.clone().chain([self.mark_position(index) + 1]);
             let types = positions.map(|position| self.schema.field(position).data_type().clone());
@@ -71,14 +71,14 @@ impl Layout {
     }
 
     /// The keys of a batch in each grouping set.
-    pub fn keys_of(&self, batch: &RecordBatch) -> Result<Vec<Vec<ArrayRef>>> {
+    pub(crate) fn keys_of(&self, batch: &RecordBatch) -> Result<Vec<Vec<ArrayRef>>> {
         if self.keys.is_empty() {
             return Ok(vec![Vec::new()]);
         }
         evaluate_group_by(&self.group_by, batch)
     }
 
-    pub fn mark(
+    pub(crate) fn mark(
         &self,
         task: &Task,
         batch: &RecordBatch,
@@ -114,7 +114,7 @@ impl Layout {
     }
 
     /// Rows that count for one mark only. `pairs` are their keys and their value.
-    pub fn late_rows(&self, mark: usize, pairs: &[ArrayRef]) -> Result<RecordBatch> {
+    pub(crate) fn late_rows(&self, mark: usize, pairs: &[ArrayRef]) -> Result<RecordBatch> {
         let (keys, value) = pairs.split_at(self.keys.len());
         let (rows, position) = (value[0].len(), self.mark_position(mark));
         let mut columns = self.unmarked(keys, rows);
@@ -124,7 +124,7 @@ impl Layout {
     }
 
     /// A row for each grouping set without keys, which has a result even if there is no input.
-    pub fn grand_totals(&self) -> Result<Vec<RecordBatch>> {
+    pub(crate) fn grand_totals(&self) -> Result<Vec<RecordBatch>> {
         if self.group_by.is_single() {
             return Ok(Vec::new());
         }

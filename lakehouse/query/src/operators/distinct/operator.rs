@@ -25,7 +25,7 @@ use crate::operators::{Expression, Plan};
 type Sets = Arc<Vec<Option<Seen>>>;
 
 #[derive(Clone)]
-pub struct MarkDistinctExec {
+pub(crate) struct MarkDistinctExec {
     input: Plan,
     layout: Arc<Layout>,
     properties: Arc<PlanProperties>,
@@ -35,7 +35,7 @@ pub struct MarkDistinctExec {
 }
 
 impl MarkDistinctExec {
-    pub fn new(input: Plan, layout: Arc<Layout>) -> Self {
+    pub(crate) fn new(input: Plan, layout: Arc<Layout>) -> Self {
         let properties = Arc::new(PlanProperties::new(
             EquivalenceProperties::new(Arc::clone(&layout.schema)),
             Partitioning::UnknownPartitioning(input.output_partitioning().partition_count()),

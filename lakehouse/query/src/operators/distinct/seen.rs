@@ -28,7 +28,7 @@ const SHARDS_MAX: usize = 64;
 /// Differs from the seeds with which a shard's file is grouped.
 const SEED: u64 = 1 << 32;
 
-pub struct Seen {
+pub(crate) struct Seen {
     format: Format,
     shards: Vec<Mutex<Shard>>,
     memory: MemoryReservation,
@@ -42,12 +42,12 @@ struct Shard {
 }
 
 /// A panic ends the query, so no result depends on a poisoned state.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Seen {
-    pub fn new(task: &Task, types: &[DataType]) -> Result<Self> {
+    pub(crate) fn new(task: &Task, types: &[DataType]) -> Result<Self> {
         let format = Format::new(types, SEED)?;
         let partitions = task.plan.properties().output_partitioning().partition_count();
         let count = (partitions * SHARDS_PER_PARTITION).next_power_of_two().min(SHARDS_MAX);
@@ -57,7 +57,7 @@ impl Seen {
     }
 
     /// Adds the selected rows, and returns those that are reported now.
-    pub fn insert(
+    pub(crate) fn insert(
         &self,
         task: &Task,
         pairs: &[ArrayRef],
@@ -106,7 +106,7 @@ impl Seen {
     }
 
     /// The file of each shard that has spilled. All partitions must have ended.
-    pub fn files(&self, task: &Task) -> Result<Vec<SendableRecordBatchStream>> {
+    pub(crate) fn files(&self, task: &Task) -> Result<Vec<SendableRecordBatchStream>> {
         let mut files = Vec::new();
         for mut shard in self.shards.iter().map(lock) {
             if shard.file.is_some() {
@@ -119,10 +119,10 @@ impl Seen {
 }
 
 /// The pairs of a file that were never reported.
-pub struct Unreported(Aggregation);
+pub(crate) struct Unreported(Aggregation);
 
 impl Unreported {
-    pub async fn read(task: &Task, mut file: SendableRecordBatchStream) -> Result<Self> {
+    pub(crate) async fn read(task: &Task, mut file: SendableRecordBatchStream) -> Result<Self> {
         let mut types =
             Vec::from_iter(file.schema().fields().iter().map(|it| it.data_type().clone()));
         types.pop();
@@ -136,7 +136,7 @@ impl Unreported {
         Ok(Self(pairs))
     }
 
-    pub async fn next_pairs(&mut self) -> Result<Option<Vec<ArrayRef>>> {
+    pub(crate) async fn next_pairs(&mut self) -> Result<Option<Vec<ArrayRef>>> {
         let Some(columns) = self.0.next_results().await? else { return Ok(None) };
         let (pairs, is_reported) = columns.split_at(columns.len() - 1);
         let is_new = not(is_reported[0].as_boolean())?;

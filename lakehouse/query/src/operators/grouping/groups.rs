@@ -23,14 +23,14 @@ const FILES: usize = 16;
 const DEPTH_MAX: u64 = 5;
 
 /// The input of one aggregate.
-pub struct Arguments {
+pub(crate) struct Arguments {
     pub values: Vec<ArrayRef>,
     pub filter: Option<BooleanArray>,
 }
 
 /// A batch to be aggregated.
 #[derive(Clone, Copy)]
-pub enum Rows<'a> {
+pub(crate) enum Rows<'a> {
     /// The keys, and the input of each aggregate.
     Values(&'a [ArrayRef], &'a [Arguments]),
     /// The keys, followed by the states of all aggregates.
@@ -38,7 +38,7 @@ pub enum Rows<'a> {
 }
 
 /// Groups in memory.
-pub struct Groups {
+pub(crate) struct Groups {
     table: Table,
     key_columns: usize,
     /// Each with the number of columns in its state.
@@ -46,7 +46,11 @@ pub struct Groups {
 }
 
 impl Groups {
-    pub fn new(keys: &[DataType], calls: &[Arc<AggregateFunctionExpr>], seed: u64) -> Result<Self> {
+    pub(crate) fn new(
+        keys: &[DataType],
+        calls: &[Arc<AggregateFunctionExpr>],
+        seed: u64,
+    ) -> Result<Self> {
         let mut accumulators = Vec::new();
         for call in calls {
             accumulators.push((call.create_groups_accumulator()?, call.state_fields()?.len()));
@@ -55,15 +59,15 @@ impl Groups {
         Ok(Self { table, key_columns: keys.len(), accumulators })
     }
 
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.table.count()
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.table.bytes() + self.accumulators.iter().map(|(it, _)| it.size()).sum::<usize>()
     }
 
-    pub fn add(&mut self, rows: Rows) -> Result<()> {
+    pub(crate) fn add(&mut self, rows: Rows) -> Result<()> {
         let (Rows::Values(columns, _) | Rows::States(columns)) = rows;
         let (keys, mut states) = columns.split_at(self.key_columns);
         let ids = self.table.insert_all(keys)?;
@@ -81,7 +85,7 @@ impl Groups {
     }
 
     /// The states that the rows would have if each were a group.
-    pub fn states_of_rows(&self, arguments: &[Arguments]) -> Result<Vec<ArrayRef>> {
+    pub(crate) fn states_of_rows(&self, arguments: &[Arguments]) -> Result<Vec<ArrayRef>> {
         let mut states = Vec::new();
         for ((accumulator, _), input) in self.accumulators.iter().zip(arguments) {
             states.extend(accumulator.convert_to_state(&input.values, input.filter.as_ref())?);
@@ -89,7 +93,7 @@ impl Groups {
         Ok(states)
     }
 
-    pub fn into_states(self) -> Result<Finished> {
+    pub(crate) fn into_states(self) -> Result<Finished> {
         self.finish(|accumulator| accumulator.state(EmitTo::All))
     }
 
@@ -112,14 +116,14 @@ impl Groups {
 }
 
 /// Keys with their states or results.
-pub struct Finished {
+pub(crate) struct Finished {
     table: Table,
     values: Vec<ArrayRef>,
     next_id: usize,
 }
 
 impl Finished {
-    pub fn next_batch(&mut self, rows_max: usize) -> Result<Option<Vec<ArrayRef>>> {
+    pub(crate) fn next_batch(&mut self, rows_max: usize) -> Result<Option<Vec<ArrayRef>>> {
         let ids = Vec::from_iter((self.next_id..self.table.count()).take(rows_max));
         self.next_id += ids.len();
         if ids.is_empty() { Ok(None) } else { self.take(&ids).map(Some) }
@@ -135,7 +139,7 @@ impl Finished {
 }
 
 /// Any number of groups, within the query's memory.
-pub struct Aggregation {
+pub(crate) struct Aggregation {
     task: Task,
     keys: Vec<DataType>,
     calls: Vec<Arc<AggregateFunctionExpr>>,
@@ -151,7 +155,7 @@ pub struct Aggregation {
 }
 
 impl Aggregation {
-    pub fn new(
+    pub(crate) fn new(
         task: &Task,
         keys: Vec<DataType>,
         calls: &[Arc<AggregateFunctionExpr>],
@@ -169,7 +173,7 @@ impl Aggregation {
         })
     }
 
-    pub fn add(&mut self, rows: Rows) -> Result<()> {
+    pub(crate) fn add(&mut self, rows: Rows) -> Result<()> {
         let new_groups = || Groups::new(&self.keys, &self.calls, self.depth);
         let mut groups = self.groups.take().map_or_else(new_groups, Ok)?;
         groups.add(rows)?;
@@ -205,7 +209,7 @@ impl Aggregation {
     }
 
     /// A batch of keys and results. No rows may be added after the first call.
-    pub async fn next_results(&mut self) -> Result<Option<Vec<ArrayRef>>> {
+    pub(crate) async fn next_results(&mut self) -> Result<Option<Vec<ArrayRef>>> {
         let task = self.task.clone();
         loop {
             if let Some(groups) = self.groups.take() {

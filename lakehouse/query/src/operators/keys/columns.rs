@@ -18,7 +18,7 @@ const NULL_VIEW: u128 = 1 << 127;
 const BLOCK_BYTES_MIN: usize = 1 << 10;
 const BLOCK_BYTES_MAX: usize = 1 << 20;
 
-pub trait Column: Send {
+pub(crate) trait Column: Send {
     fn append(&mut self, values: &ArrayRef, rows: &[usize]);
 
     /// Loads these keys into the processor's cache.
@@ -32,14 +32,14 @@ pub trait Column: Send {
     fn bytes(&self) -> usize;
 }
 
-pub struct Integers<T: ArrowPrimitiveType> {
+pub(crate) struct Integers<T: ArrowPrimitiveType> {
     values: Vec<T::Native>,
     /// Keys beyond its end are not null, so it stays empty in most tables.
     is_null: Vec<bool>,
 }
 
 impl<T: ArrowPrimitiveType> Integers<T> {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { values: Vec::new(), is_null: Vec::new() }
     }
 
@@ -90,7 +90,7 @@ impl<T: ArrowPrimitiveType> Column for Integers<T> {
 
 /// Byte strings in the layout of Arrow's views. A block never moves.
 #[derive(Default)]
-pub struct Bytes {
+pub(crate) struct Bytes {
     views: Vec<u128>,
     blocks: Vec<Vec<u8>>,
     block_bytes: usize,

@@ -16,7 +16,7 @@ use super::columns::{Bytes, Column, Integers};
 const MIXER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The keys of a batch, ready to be inserted.
-pub struct Keys {
+pub(crate) struct Keys {
     pub(super) columns: Vec<ArrayRef>,
     pub hashes: Vec<u32>,
 }
@@ -30,14 +30,14 @@ enum Encoding {
 
 /// The types of a key's columns, and its hash function.
 #[derive(Clone)]
-pub struct Format {
+pub(crate) struct Format {
     columns: Arc<[(DataType, Encoding)]>,
     seed: u64,
 }
 
 impl Format {
     /// Keys that were selected by their hash need a table with another `seed`.
-    pub fn new(types: &[DataType], seed: u64) -> Result<Self> {
+    pub(crate) fn new(types: &[DataType], seed: u64) -> Result<Self> {
         let mut columns = Vec::new();
         for data_type in types {
             let encoding = match (data_type, data_type.primitive_width()) {
@@ -52,7 +52,7 @@ impl Format {
         Ok(Self { columns: columns.into(), seed: (seed + 1).wrapping_mul(MIXER) })
     }
 
-    pub fn types(&self) -> Vec<DataType> {
+    pub(crate) fn types(&self) -> Vec<DataType> {
         self.columns.iter().map(|(data_type, _)| data_type.clone()).collect()
     }
 
@@ -69,7 +69,7 @@ impl Format {
     }
 
     /// There must be at least one column.
-    pub fn encode(&self, arrays: &[ArrayRef]) -> Result<Keys> {
+    pub(crate) fn encode(&self, arrays: &[ArrayRef]) -> Result<Keys> {
         let mut columns: Vec<ArrayRef> = Vec::new();
         for (array, (_, encoding)) in arrays.iter().zip(self.columns.iter()) {
             columns.push(match encoding {

@@ -12,7 +12,7 @@ use crate::operators::keys::{Format, Table};
 
 const SIGN: u64 = 1 << 63;
 
-pub struct Order {
+pub(crate) struct Order {
     /// Each has a row's number in its lowest `row_bits`, and the row's keys in the `key_bits` above.
     entries: Vec<u128>,
     row_bits: u32,
@@ -26,14 +26,14 @@ fn bits(value: u64) -> u32 {
 }
 
 impl Order {
-    pub fn new(rows: usize) -> Self {
+    pub(crate) fn new(rows: usize) -> Self {
         assert!(u32::try_from(rows).is_ok(), "a run has too many rows");
         let entries = (0..rows).map(|row| row as u128).collect();
         Self { entries, row_bits: bits(rows as u64), key_bits: 0, sorted_bits: 0 }
     }
 
     /// Orders the rows that are equal so far. `arrays` have the values of all rows between them.
-    pub fn add_key(&mut self, arrays: &[ArrayRef], options: SortOptions) -> Result<()> {
+    pub(crate) fn add_key(&mut self, arrays: &[ArrayRef], options: SortOptions) -> Result<()> {
         let mut codes = match numeric_codes(arrays) {
             Some(codes) => codes,
             None => self.ranks(arrays)?,
@@ -62,7 +62,7 @@ impl Order {
     }
 
     /// The numbers of the rows, in order.
-    pub fn finish(mut self) -> Vec<u32> {
+    pub(crate) fn finish(mut self) -> Vec<u32> {
         self.sort();
         let row_mask = self.row_mask();
         self.entries.iter().map(|entry| (entry & row_mask) as u32).collect()

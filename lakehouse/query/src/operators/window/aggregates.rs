@@ -32,13 +32,13 @@ enum Kind {
     Extreme(Ordering),
 }
 
-pub struct Aggregate<'a> {
+pub(crate) struct Aggregate<'a> {
     kind: Kind,
     filter: Option<&'a Expression>,
 }
 
 impl<'a> Aggregate<'a> {
-    pub fn of(call: &'a dyn WindowExpr) -> Option<Self> {
+    pub(crate) fn of(call: &'a dyn WindowExpr) -> Option<Self> {
         let (function, filter) = match call.as_any().downcast_ref::<PlainAggregateWindowExpr>() {
             Some(growing) => (growing.get_aggregate_expr(), growing.filter_expr()),
             None => {
@@ -62,7 +62,11 @@ impl<'a> Aggregate<'a> {
         Some(Self { kind, filter })
     }
 
-    pub fn evaluate(&self, call: &dyn WindowExpr, partitions: &Partitions) -> Result<ArrayRef> {
+    pub(crate) fn evaluate(
+        &self,
+        call: &dyn WindowExpr,
+        partitions: &Partitions,
+    ) -> Result<ArrayRef> {
         let result = call.field()?.data_type().clone();
         let filter = selection(self.filter, &partitions.batch)?;
         let values = selected(&call.expressions()[0], &partitions.batch, filter.as_ref())?;

@@ -18,10 +18,10 @@ use crate::operators::grouping::selected;
 /// An offset that reaches beyond any partition, and cannot overflow.
 const UNBOUNDED: i64 = 1 << 48;
 
-pub type Ranges = Vec<Range<usize>>;
+pub(crate) type Ranges = Vec<Range<usize>>;
 
 /// The runs of rows with equal keys, in a batch that is not empty.
-pub fn equal_runs(keys: &[Expression], batch: &RecordBatch) -> Result<Ranges> {
+pub(crate) fn equal_runs(keys: &[Expression], batch: &RecordBatch) -> Result<Ranges> {
     if keys.is_empty() {
         return Ok(std::iter::once(0..batch.num_rows()).collect());
     }
@@ -30,13 +30,13 @@ pub fn equal_runs(keys: &[Expression], batch: &RecordBatch) -> Result<Ranges> {
 }
 
 /// A batch of whole partitions.
-pub struct Partitions {
+pub(crate) struct Partitions {
     pub batch: RecordBatch,
     pub ranges: Ranges,
 }
 
 /// A run of peers.
-pub struct Peers<'a> {
+pub(crate) struct Peers<'a> {
     pub rows: Range<usize>,
     pub partition: &'a Range<usize>,
     /// How many runs precede this one in its partition.
@@ -45,7 +45,7 @@ pub struct Peers<'a> {
 
 impl Partitions {
     /// A value for each row, computed from its position and its partition.
-    pub fn map_rows<T>(&self, value: impl Fn(usize, &Range<usize>) -> T) -> Vec<T> {
+    pub(crate) fn map_rows<T>(&self, value: impl Fn(usize, &Range<usize>) -> T) -> Vec<T> {
         let mut values = Vec::with_capacity(self.batch.num_rows());
         for partition in &self.ranges {
             values.extend(partition.clone().map(|row| value(row, partition)));
@@ -54,7 +54,7 @@ impl Partitions {
     }
 
     /// A value for each row, computed once for all its peers.
-    pub fn map_peers<T: Clone>(
+    pub(crate) fn map_peers<T: Clone>(
         &self,
         call: &dyn WindowExpr,
         value: impl Fn(Peers) -> T,
@@ -76,7 +76,7 @@ impl Partitions {
     }
 
     /// The frame of each row. None ends before it starts.
-    pub fn frames(&self, call: &dyn WindowExpr) -> Result<Ranges> {
+    pub(crate) fn frames(&self, call: &dyn WindowExpr) -> Result<Ranges> {
         let frame = call.get_window_frame();
         let (start, end) = (&frame.start_bound, &frame.end_bound);
         if frame.units == WindowFrameUnits::Rows

@@ -16,7 +16,7 @@ use datafusion::physical_plan::windows::WindowUDFExpr;
 use super::aggregates::Aggregate;
 use super::frames::{Partitions, Peers};
 
-pub enum Function<'a> {
+pub(crate) enum Function<'a> {
     RowNumber,
     Rank(fn(Peers) -> u64),
     Fraction(fn(Peers) -> f64),
@@ -34,7 +34,7 @@ pub enum Function<'a> {
 }
 
 impl<'a> Function<'a> {
-    pub fn of(call: &'a dyn WindowExpr) -> Self {
+    pub(crate) fn of(call: &'a dyn WindowExpr) -> Self {
         let known = Self::standard(call).or_else(|| Aggregate::of(call).map(Self::Aggregate));
         known.unwrap_or(Self::Other)
     }
@@ -74,7 +74,11 @@ impl<'a> Function<'a> {
         })
     }
 
-    pub fn evaluate(self, call: &dyn WindowExpr, partitions: &Partitions) -> Result<ArrayRef> {
+    pub(crate) fn evaluate(
+        self,
+        call: &dyn WindowExpr,
+        partitions: &Partitions,
+    ) -> Result<ArrayRef> {
         let batch = &partitions.batch;
         let numbers = |values: Vec<u64>| -> ArrayRef { Arc::new(UInt64Array::from(values)) };
         Ok(match self {

@@ -17,7 +17,7 @@ use super::kernel::Kernel;
 const BUCKET: Kernel = Kernel { name: "width_bucket", returns: |_| DataType::Int64, compute };
 
 /// `numbers` are the value and the two bounds.
-pub fn expand(numbers: [&Expr; 3], count: &Expr, schema: &DFSchema) -> Result<Expr> {
+pub(crate) fn expand(numbers: [&Expr; 3], count: &Expr, schema: &DFSchema) -> Result<Expr> {
     let (types, count_type) = (numbers.map(|it| type_of(it, schema)), type_of(count, schema));
     let is_whole = count_type.is_integer() || count_type.is_null();
     if !is_whole || !types.iter().all(|it| it.is_numeric() || it.is_null()) {

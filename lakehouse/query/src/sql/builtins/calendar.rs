@@ -23,7 +23,7 @@ use super::intervals::{INTERVAL, MULTIPLY};
 use super::temporal::{self, DURATION, TIME, TIMESTAMP, cast_in_place, is_interval, timestamptz};
 
 /// Functions that return one part of a date or time, with the name of that part.
-pub const PARTS: [(&str, &str); 20] = [
+pub(crate) const PARTS: [(&str, &str); 20] = [
     ("year", "year"),
     ("quarter", "quarter"),
     ("month", "month"),
@@ -46,7 +46,7 @@ pub const PARTS: [(&str, &str); 20] = [
     ("epoch", "epoch"),
 ];
 /// The other functions that [`expand`] plans.
-pub const FUNCTIONS: [&str; 15] = [
+pub(crate) const FUNCTIONS: [&str; 15] = [
     "age",
     "date_format",
     "date",
@@ -64,11 +64,11 @@ pub const FUNCTIONS: [&str; 15] = [
     "strptime",
 ];
 /// Those whose first of three arguments is a unit, which may be written without quotes.
-pub const WITH_UNIT: [&str; 6] =
+pub(crate) const WITH_UNIT: [&str; 6] =
     ["date_add", "dateadd", "timestampadd", "date_diff", "datediff", "timestampdiff"];
 
 /// The expression for a call, or `None` if the function has no such form.
-pub fn expand(name: &str, args: &[Expr], schema: &DFSchema) -> Result<Option<Expr>> {
+pub(crate) fn expand(name: &str, args: &[Expr], schema: &DFSchema) -> Result<Option<Expr>> {
     let date = |time: &Expr| cast(time.clone(), DataType::Date32);
     let part = PARTS.iter().find(|(function, _)| *function == name);
     Ok(Some(match (name, args) {
@@ -201,7 +201,7 @@ fn parse(args: &[Expr]) -> Expr {
 }
 
 /// The replacement for a call of one of DataFusion's functions, if it needs one.
-pub fn widen(call: &RawScalarExpr, schema: &DFSchema) -> Option<Expr> {
+pub(crate) fn widen(call: &RawScalarExpr, schema: &DFSchema) -> Option<Expr> {
     let is_text = |value: &Expr| type_of(value, schema).is_string();
     let timestamp = |time: &Expr| match type_of(time, schema) {
         DataType::Timestamp(TimeUnit::Microsecond, _) => Some(time.clone()),

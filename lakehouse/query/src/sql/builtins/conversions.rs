@@ -26,7 +26,7 @@ use super::{day_counts, json};
 use crate::text::uuids::{self, UUID};
 use crate::write::parse_uuids;
 
-pub const UUID_TEXT: Kernel = Kernel {
+pub(crate) const UUID_TEXT: Kernel = Kernel {
     name: "uuid_text",
     returns: |_| DataType::Utf8,
     compute: |args| Ok(uuids::texts(&args[0])),
@@ -38,7 +38,7 @@ const UNIFYING: [&str; 7] =
     ["coalesce", "nvl", "nvl2", "nullif", "greatest", "least", "make_array"];
 
 /// Rewrites one expression, but not its operands.
-pub fn rewrite(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+pub(crate) fn rewrite(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     unify_operands(expr, schema)?
         .transform_data(|expr| correct_cast(expr, schema))?
         .transform_data(|expr| temporal::rewrite(expr, schema))?
@@ -72,18 +72,18 @@ fn common_type(types: &[DataType]) -> Option<DataType> {
     common_float(types).or_else(|| temporal::common_type(types))
 }
 
-pub fn is_comparison(op: Operator) -> bool {
+pub(crate) fn is_comparison(op: Operator) -> bool {
     use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
     matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
 }
 
 /// An expression without a type is left for DataFusion to report.
-pub fn type_of(expr: &Expr, schema: &DFSchema) -> DataType {
+pub(crate) fn type_of(expr: &Expr, schema: &DFSchema) -> DataType {
     expr.get_type(schema).unwrap_or(DataType::Null)
 }
 
 /// Casts those of `peers` that DataFusion would convert badly, and returns whether there were any.
-pub fn unify<'a>(peers: impl IntoIterator<Item = &'a mut Expr>, schema: &DFSchema) -> bool {
+pub(crate) fn unify<'a>(peers: impl IntoIterator<Item = &'a mut Expr>, schema: &DFSchema) -> bool {
     let peers: Vec<&mut Expr> = peers.into_iter().collect();
     let types: Vec<DataType> = peers.iter().map(|peer| type_of(peer, schema)).collect();
     let is_untyped = |data_type: &DataType| data_type.is_string() || data_type.is_null();
@@ -134,7 +134,7 @@ fn number_in(literal: &Expr) -> Option<Expr> {
 }
 
 /// Gives a value and the elements of the list that is searched for it one type, where DataFusion finds none.
-pub fn unify_with_elements(list: &mut Expr, value: &mut Expr, schema: &DFSchema) {
+pub(crate) fn unify_with_elements(list: &mut Expr, value: &mut Expr, schema: &DFSchema) {
     let DataType::List(element) = type_of(list, schema) else { return };
     let types = [element.data_type().clone(), type_of(value, schema)];
     let is_left_open = types.iter().any(|it| it.is_decimal() || matches!(it, DataType::Struct(_)));
@@ -147,7 +147,7 @@ pub fn unify_with_elements(list: &mut Expr, value: &mut Expr, schema: &DFSchema)
 }
 
 /// Turns the UUIDs among the parts of a concatenation into text, if another part is text.
-pub fn spell_uuids<'a>(parts: impl IntoIterator<Item = &'a mut Expr>, schema: &DFSchema) {
+pub(crate) fn spell_uuids<'a>(parts: impl IntoIterator<Item = &'a mut Expr>, schema: &DFSchema) {
     let parts: Vec<&mut Expr> = parts.into_iter().collect();
     if parts.iter().any(|part| type_of(part, schema).is_string()) {
         for part in parts.into_iter().filter(|part| type_of(part, schema) == UUID) {
@@ -163,7 +163,7 @@ fn parse_uuid(text: &mut Expr) {
 }
 
 /// Applies [`unify`] to the operands of `expr` that are compared or share a result.
-pub fn unify_operands(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+pub(crate) fn unify_operands(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let is_changed = match &mut expr {
         Expr::BinaryExpr(binary) if is_comparison(binary.op) => {
             unify([&mut *binary.left, &mut *binary.right], schema)
@@ -229,7 +229,7 @@ fn unify_with_subquery(
 }
 
 /// `plan` with the columns that have an entry in `types` cast to it, under their names.
-pub fn cast_columns(
+pub(crate) fn cast_columns(
     plan: &Arc<LogicalPlan>,
     types: &[Option<DataType>],
 ) -> Result<Arc<LogicalPlan>> {
@@ -242,7 +242,7 @@ pub fn cast_columns(
 }
 
 /// Unifies the columns of a union or of `VALUES`, and the keys of `USING`, `INTERSECT` and `EXCEPT`.
-pub fn unify_inputs(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn unify_inputs(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     match plan {
         LogicalPlan::Join(mut join) if !join.on.is_empty() => {
             let schema = merge_schema(&[&join.left, &join.right]);

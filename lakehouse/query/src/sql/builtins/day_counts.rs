@@ -14,7 +14,7 @@ use super::kernel::Kernel;
 const DAYS_MAX: i64 = 2_932_896;
 
 /// Passes integers on, and fails for one that is too large.
-pub const CHECKED: Kernel = Kernel {
+pub(crate) const CHECKED: Kernel = Kernel {
     name: "day_count",
     returns: DataType::clone,
     compute: |args| {
@@ -29,7 +29,7 @@ pub const CHECKED: Kernel = Kernel {
 };
 
 /// Passes integers on, with null for those that are too large.
-pub const OR_NULL: Kernel = Kernel {
+pub(crate) const OR_NULL: Kernel = Kernel {
     name: "try_day_count",
     returns: DataType::clone,
     compute: |args| Ok(nullif(&args[0], &too_large(&args[0])?)?),

@@ -14,7 +14,8 @@ use super::kernel::{Kernel, LastParsed};
 use crate::memory;
 
 /// All arguments are text.
-pub const FORMAT: Kernel = Kernel { name: "format", returns: |_| DataType::Utf8View, compute };
+pub(crate) const FORMAT: Kernel =
+    Kernel { name: "format", returns: |_| DataType::Utf8View, compute };
 
 /// The keywords that `%I` quotes, which PostgreSQL's manual lists as reserved.
 const RESERVED: &str = "all analyse analyze and any array as asc asymmetric authorization binary both \

@@ -44,7 +44,7 @@ pub(crate) use same_signature;
 
 /// One of the functions.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub enum Function {
+pub(crate) enum Function {
     /// `+`, `-` or `*` on integers of one type, which fails on overflow.
     Checked(Operator),
     /// Division as doubles, which fails on a zero divisor like the division of exact numbers.
@@ -61,7 +61,7 @@ pub enum Function {
 
 /// A column of a table, and its type in a plan.
 #[derive(Debug, PartialEq, Eq)]
-pub struct TableColumn(pub NestedFieldRef, pub DataType);
+pub(crate) struct TableColumn(pub NestedFieldRef, pub DataType);
 
 impl Hash for TableColumn {
     fn hash<H: Hasher>(&self, state: &mut H) {
@@ -71,7 +71,7 @@ impl Hash for TableColumn {
 
 impl TableColumn {
     /// A constant as the type of this column.
-    pub fn assign_value(&self, value: &ScalarValue) -> crate::error::Result<ScalarValue> {
+    pub(crate) fn assign_value(&self, value: &ScalarValue) -> crate::error::Result<ScalarValue> {
         Ok(ScalarValue::try_from_array(&self.assign(&value.to_array()?)?, 0)?)
     }
 
@@ -85,11 +85,11 @@ impl TableColumn {
 }
 
 impl Function {
-    pub fn udf(self) -> Arc<ScalarUDF> {
+    pub(crate) fn udf(self) -> Arc<ScalarUDF> {
         Arc::new(ScalarUDF::new_from_impl(self))
     }
 
-    pub fn call(self, args: Vec<Expr>) -> Expr {
+    pub(crate) fn call(self, args: Vec<Expr>) -> Expr {
         Expr::ScalarFunction(ScalarFunction::new_udf(self.udf(), args))
     }
 }

@@ -16,33 +16,34 @@ use datafusion::error::Result;
 use super::kernel::Kernel;
 use super::nested;
 
-pub const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
-pub const PACKED: DataType = DataType::Decimal256(Decimal256Type::MAX_PRECISION, 0);
+pub(crate) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
+pub(crate) const PACKED: DataType = DataType::Decimal256(Decimal256Type::MAX_PRECISION, 0);
 const DAY_NANOSECONDS: i128 = 86_400_000_000_000;
 const MONTH_DAYS: i128 = 30;
 
 /// A duration as days and a rest. Arrow's cast gives only nanoseconds, which end at 292 years.
-pub const FROM_DURATION: Kernel =
+pub(crate) const FROM_DURATION: Kernel =
     Kernel { name: "to_interval", returns: |_| INTERVAL, compute: from_duration };
 /// A number that orders intervals by length, and from which [`UNPACK`] restores them.
-pub const PACK: Kernel = Kernel { name: "pack_interval", returns: |_| PACKED, compute: pack };
-pub const UNPACK: Kernel =
+pub(crate) const PACK: Kernel =
+    Kernel { name: "pack_interval", returns: |_| PACKED, compute: pack };
+pub(crate) const UNPACK: Kernel =
     Kernel { name: "unpack_interval", returns: |_| INTERVAL, compute: unpack };
 /// An interval times a double.
-pub const MULTIPLY: Kernel = Kernel {
+pub(crate) const MULTIPLY: Kernel = Kernel {
     name: "multiply_interval",
     returns: |_| INTERVAL,
     compute: |args| Ok(numeric::mul(&args[0], &args[1])?),
 };
 /// An interval divided by a double.
-pub const DIVIDE: Kernel = Kernel {
+pub(crate) const DIVIDE: Kernel = Kernel {
     name: "divide_interval",
     returns: |_| INTERVAL,
     compute: |args| Ok(numeric::div(&args[0], &args[1])?),
 };
 
 /// Whether values of the type are intervals or have some within them.
-pub fn has_intervals(data_type: &DataType) -> bool {
+pub(crate) fn has_intervals(data_type: &DataType) -> bool {
     nested::contains(data_type, &INTERVAL)
 }
 
@@ -62,7 +63,7 @@ fn from_parts(months: i128, days: i128, nanoseconds: i128) -> Result<IntervalMon
 
 /// Gives each interval, at any depth, less than a month of days and less than a day of nanoseconds, neither of
 /// them negative. Arrow then compares intervals as SQL does.
-pub fn normalize(array: &ArrayRef) -> Result<ArrayRef> {
+pub(crate) fn normalize(array: &ArrayRef) -> Result<ArrayRef> {
     if let Some(intervals) = array.as_primitive_opt::<IntervalMonthDayNanoType>() {
         let carry = |interval| {
             let length = length_nanoseconds(interval);

@@ -23,7 +23,7 @@ use super::conversions::type_of;
 use super::kernel::{Kernel, LastParsed};
 
 /// The functions that [`expand`] plans.
-pub const FUNCTIONS: [&str; 10] = [
+pub(crate) const FUNCTIONS: [&str; 10] = [
     "json",
     "json_extract",
     "json_extract_string",
@@ -76,12 +76,12 @@ const TRY_ELEMENTS: Kernel = Kernel {
 };
 
 /// The elements of a JSON array as a list of texts. With `is_try`, other text gives null.
-pub fn array_elements(text: Expr, is_try: bool) -> Expr {
+pub(crate) fn array_elements(text: Expr, is_try: bool) -> Expr {
     if is_try { TRY_ELEMENTS } else { ELEMENTS }.call([cast(text, DataType::Utf8View)])
 }
 
 /// The expression for a call, or `None` if the function has no such form.
-pub fn expand(name: &str, args: &[Expr], schema: &DFSchema) -> Option<Expr> {
+pub(crate) fn expand(name: &str, args: &[Expr], schema: &DFSchema) -> Option<Expr> {
     let text = |value: Expr| cast(value, DataType::Utf8View);
     let kernel = match (name, args) {
         ("json", [value]) if type_of(value, schema).is_string() => EXTRACT,

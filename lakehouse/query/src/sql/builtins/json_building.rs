@@ -19,9 +19,9 @@ use crate::sql::syntax::function_calls::{CASE, arguments, arguments_mut, as_arra
 use crate::sql::syntax::tokens::JSON_ARROW;
 
 /// The functions that [`expand`] plans. Those with a `$` come from restating.
-pub const FUNCTIONS: [&str; 6] =
+pub(crate) const FUNCTIONS: [&str; 6] =
     ["json_object", "json_array", "$json", "$json_member", "$json_agg", "$json_object_agg"];
-pub const AGGREGATES: [&str; 2] = ["json_agg", "json_object_agg"];
+pub(crate) const AGGREGATES: [&str; 2] = ["json_agg", "json_object_agg"];
 const MARK: &str = "nilas.json";
 
 /// `(key, value)`, both as JSON. A null key gives null, and fails later unless `FILTER` removes its row.
@@ -32,7 +32,7 @@ const ENCLOSE: Kernel =
     Kernel { name: "json_enclose", returns: |_| DataType::Utf8, compute: enclose };
 
 /// Marks the arguments of a call that are documents by their syntax.
-pub fn mark_arguments(function: &mut ast::Function) {
+pub(crate) fn mark_arguments(function: &mut ast::Function) {
     for value in arguments_mut(function).into_iter().filter(|value| returns_json(value)) {
         *value = call("$json", vec![value.clone()]);
     }
@@ -60,7 +60,7 @@ fn returns_json(expr: &ast::Expr) -> bool {
 }
 
 /// The replacement for a call of one of [`AGGREGATES`], or what is wrong with the call.
-pub fn restate(name: &str, function: &mut ast::Function) -> Result<ast::Expr, &'static str> {
+pub(crate) fn restate(name: &str, function: &mut ast::Function) -> Result<ast::Expr, &'static str> {
     mark_arguments(function);
     let mut args = arguments(function).unwrap_or_default();
     let value = match (name, args.len()) {
@@ -73,7 +73,7 @@ pub fn restate(name: &str, function: &mut ast::Function) -> Result<ast::Expr, &'
 }
 
 /// The expression for a call of one of [`FUNCTIONS`].
-pub fn expand(name: &str, args: &[Expr], schema: &DFSchema) -> Result<Expr> {
+pub(crate) fn expand(name: &str, args: &[Expr], schema: &DFSchema) -> Result<Expr> {
     let convert = |function: &str, value: &Expr| -> Result<Expr> {
         let json = shorthands::expand(function, std::slice::from_ref(value), schema)?;
         Ok(cast(json, DataType::Utf8))
@@ -113,7 +113,7 @@ pub fn expand(name: &str, args: &[Expr], schema: &DFSchema) -> Result<Expr> {
 }
 
 /// Marks a `CASE` that chooses among documents, as DataFusion does not pass their mark on.
-pub fn keep_mark(case: Expr, schema: &DFSchema) -> Expr {
+pub(crate) fn keep_mark(case: Expr, schema: &DFSchema) -> Expr {
     if !is_document(&case, schema) {
         return case;
     }
@@ -133,7 +133,7 @@ fn is_marked(value: &Expr, schema: &DFSchema) -> bool {
 }
 
 /// Whether the value is text that one of these functions has built.
-pub fn is_document(value: &Expr, schema: &DFSchema) -> bool {
+pub(crate) fn is_document(value: &Expr, schema: &DFSchema) -> bool {
     match value {
         Expr::Alias(alias) => is_document(&alias.expr, schema),
         Expr::ScalarFunction(call) if call.name() == "coalesce" => {
@@ -148,7 +148,7 @@ pub fn is_document(value: &Expr, schema: &DFSchema) -> bool {
 }
 
 /// Whether the value is `array_agg` of documents.
-pub fn collects_documents(list: &Expr, schema: &DFSchema) -> bool {
+pub(crate) fn collects_documents(list: &Expr, schema: &DFSchema) -> bool {
     let args = match list {
         Expr::AggregateFunction(call) if call.func.name() == "array_agg" => &call.params.args,
         Expr::WindowFunction(call) if call.fun.name() == "array_agg" => &call.params.args,

@@ -15,7 +15,7 @@ use datafusion::logical_expr::{
 
 /// One function.
 #[derive(Clone, Copy, Debug)]
-pub struct Kernel {
+pub(crate) struct Kernel {
     /// Identifies the kernel, so no two have the same.
     pub name: &'static str,
     /// The type of the result, given that of the first argument.
@@ -26,13 +26,13 @@ pub struct Kernel {
 
 impl Kernel {
     /// There must be at least one argument.
-    pub fn call(self, args: impl Into<Vec<Expr>>) -> Expr {
+    pub(crate) fn call(self, args: impl Into<Vec<Expr>>) -> Expr {
         let function = Arc::new(ScalarUDF::new_from_impl(self));
         Expr::ScalarFunction(ScalarFunction::new_udf(function, args.into()))
     }
 
     /// The arguments of `expr`, if it is a call of this kernel.
-    pub fn arguments(self, expr: &Expr) -> Option<&[Expr]> {
+    pub(crate) fn arguments(self, expr: &Expr) -> Option<&[Expr]> {
         match expr {
             Expr::ScalarFunction(call) if call.name() == self.name => Some(call.args.as_slice()),
             _ => None,
@@ -40,7 +40,7 @@ impl Kernel {
     }
 
     /// Replaces `expr` by a call with it.
-    pub fn wrap(self, expr: &mut Expr) {
+    pub(crate) fn wrap(self, expr: &mut Expr) {
         *expr = self.call([std::mem::take(expr)]);
     }
 }
@@ -84,14 +84,18 @@ impl ScalarUDFImpl for Kernel {
 }
 
 /// The parsed form of the most recent text, for an argument that is usually the same in every row.
-pub struct LastParsed<'a, T>(Option<(&'a str, T)>);
+pub(crate) struct LastParsed<'a, T>(Option<(&'a str, T)>);
 
 impl<'a, T> LastParsed<'a, T> {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(None)
     }
 
-    pub fn get(&mut self, text: &'a str, parse: impl FnOnce(&str) -> Result<T>) -> Result<&T> {
+    pub(crate) fn get(
+        &mut self,
+        text: &'a str,
+        parse: impl FnOnce(&str) -> Result<T>,
+    ) -> Result<&T> {
         let entry = match self.0.take() {
             Some(entry) if entry.0 == text => entry,
             _ => (text, parse(text)?),

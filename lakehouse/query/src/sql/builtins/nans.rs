@@ -24,7 +24,7 @@ const PARTIAL: [&str; 14] = [
 const TOTALS: [&str; 7] = ["sum(", "avg(", "stddev", "var", "covar", "corr(", "regr_"];
 
 /// Wraps a computation on floats, and returns whether `expr` was one. In a chain, only the last step stays wrapped.
-pub fn make_positive(expr: &mut Expr, schema: &DFSchema) -> bool {
+pub(crate) fn make_positive(expr: &mut Expr, schema: &DFSchema) -> bool {
     let computes = match &*expr {
         Expr::BinaryExpr(binary) => binary.op.is_numerical_operators(),
         Expr::ScalarFunction(call) => PARTIAL.contains(&call.func.name()),

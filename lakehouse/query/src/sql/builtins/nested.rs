@@ -14,7 +14,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable, TypeSignature, cast};
 use super::conversions::type_of;
 
 /// Whether values of the type are of the type `wanted`, or have such values within them.
-pub fn contains(data_type: &DataType, wanted: &DataType) -> bool {
+pub(crate) fn contains(data_type: &DataType, wanted: &DataType) -> bool {
     match data_type {
         DataType::List(item)
         | DataType::LargeList(item)
@@ -26,7 +26,7 @@ pub fn contains(data_type: &DataType, wanted: &DataType) -> bool {
 }
 
 /// The replacement for a call of one of DataFusion's functions, if it needs one.
-pub fn plan(call: &RawScalarExpr, schema: &DFSchema) -> Result<Option<Expr>> {
+pub(crate) fn plan(call: &RawScalarExpr, schema: &DFSchema) -> Result<Option<Expr>> {
     let types: Vec<DataType> = call.args.iter().map(|arg| type_of(arg, schema)).collect();
     if !types.iter().any(DataType::is_nested) {
         return Ok(None);
@@ -62,7 +62,7 @@ fn needs_plain_values(call: &RawScalarExpr, schema: &DFSchema) -> bool {
     }
 }
 
-pub fn refuse<T>(function: &str) -> Result<T> {
+pub(crate) fn refuse<T>(function: &str) -> Result<T> {
     plan_err!(
         "{function} cannot take a list, struct or map here; \
          select an element, or make text of it with array_to_string or to_json"

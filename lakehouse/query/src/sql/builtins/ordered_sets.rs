@@ -18,9 +18,9 @@ use super::kernel::Kernel;
 use crate::scan::with_positive_nan;
 use crate::sql::syntax::function_calls::{arguments, as_array_agg, call};
 
-pub const AGGREGATES: [&str; 3] = ["mode", "percentile_disc", "quantile_disc"];
+pub(crate) const AGGREGATES: [&str; 3] = ["mode", "percentile_disc", "quantile_disc"];
 /// The function that [`restate`] puts around `array_agg`: `(values, is_descending[, fractions])`.
-pub const PICK: &str = "$pick";
+pub(crate) const PICK: &str = "$pick";
 
 const MODE: Kernel = Kernel { name: "mode", returns: element_type, compute: modes };
 
@@ -31,7 +31,7 @@ const PERCENTILE_LIST: Kernel = Kernel {
 };
 
 /// The replacement for a call of one of [`AGGREGATES`], or what is wrong with the call.
-pub fn restate(name: &str, function: &ast::Function) -> Result<ast::Expr, &'static str> {
+pub(crate) fn restate(name: &str, function: &ast::Function) -> Result<ast::Expr, &'static str> {
     let (usage, count) = match name {
         "mode" => ("takes the form mode() WITHIN GROUP (ORDER BY x), or mode(x)", 1),
         _ => ("takes a fraction and WITHIN GROUP (ORDER BY x), or x and a fraction", 2),
@@ -59,7 +59,7 @@ pub fn restate(name: &str, function: &ast::Function) -> Result<ast::Expr, &'stat
 }
 
 /// Plans a call of [`PICK`].
-pub fn expand(args: &[Expr], schema: &DFSchema) -> Result<Expr> {
+pub(crate) fn expand(args: &[Expr], schema: &DFSchema) -> Result<Expr> {
     let types = args.iter().map(|arg| arg.get_type(schema)).collect::<Result<Vec<_>>>()?;
     let picked = |fractions: Expr| {
         let fractions = cast(fractions, DataType::new_list(DataType::Float64, true));

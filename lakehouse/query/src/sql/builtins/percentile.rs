@@ -19,7 +19,7 @@ use super::functions::same_signature;
 const ONE: i128 = 1_000_000_000_000_000;
 
 /// The aggregate, or its replacement if it is `percentile_cont`.
-pub fn corrected(function: &Arc<AggregateUDF>) -> Arc<AggregateUDF> {
+pub(crate) fn corrected(function: &Arc<AggregateUDF>) -> Arc<AggregateUDF> {
     match function.name() {
         "percentile_cont" => Arc::new(Percentile(Arc::clone(function)).into()),
         _ => Arc::clone(function),

@@ -52,7 +52,7 @@ const SPLIT: Kernel = Kernel {
 };
 
 /// The names of all shorthands.
-pub fn names() -> impl Iterator<Item = &'static str> {
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     let parts = calendar::PARTS.into_iter().map(|(function, _)| function);
     FUNCTIONS
         .into_iter()
@@ -62,12 +62,12 @@ pub fn names() -> impl Iterator<Item = &'static str> {
         .chain(json_building::FUNCTIONS)
 }
 
-pub fn contains(name: &str) -> bool {
+pub(crate) fn contains(name: &str) -> bool {
     names().any(|shorthand| shorthand == name)
 }
 
 /// The expression for a call.
-pub fn expand(name: &str, args: &[Expr], schema: &DFSchema) -> Result<Expr> {
+pub(crate) fn expand(name: &str, args: &[Expr], schema: &DFSchema) -> Result<Expr> {
     let hex = |bytes| encode(bytes, lit("hex"));
     let text = |value: &Expr| cast(value.clone(), DataType::Utf8View);
     if json_building::FUNCTIONS.contains(&name) {

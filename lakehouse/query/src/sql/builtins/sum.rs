@@ -21,7 +21,7 @@ use super::functions::same_signature;
 
 /// Stands in for DataFusion's `sum`, which it holds, in a call without `DISTINCT`.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub struct CheckedSum(pub Arc<AggregateUDF>);
+pub(crate) struct CheckedSum(pub Arc<AggregateUDF>);
 
 impl AggregateUDFImpl for CheckedSum {
     same_signature!(0);

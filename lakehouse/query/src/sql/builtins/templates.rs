@@ -23,7 +23,7 @@ use super::temporal::{DURATION, TIME, timestamptz};
 const DURATION_FORMATS: [&str; 2] = ["pretty", "iso8601"];
 
 /// The replacement for a call whose pattern is or may be one of PostgreSQL's.
-pub fn plan(call: &RawScalarExpr, schema: &DFSchema) -> Result<Option<Expr>> {
+pub(crate) fn plan(call: &RawScalarExpr, schema: &DFSchema) -> Result<Option<Expr>> {
     let (name @ ("to_char" | "to_date" | "to_timestamp"), [value, pattern]) =
         (call.func.name(), &call.args[..])
     else {

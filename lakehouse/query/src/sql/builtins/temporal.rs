@@ -16,30 +16,30 @@ use datafusion::sql::sqlparser::ast::BinaryOperator;
 use super::conversions::{is_comparison, type_of};
 use super::intervals::{DIVIDE, INTERVAL, MULTIPLY};
 
-pub const TIMESTAMP: DataType = DataType::Timestamp(TimeUnit::Microsecond, None);
-pub const TIME: DataType = DataType::Time64(TimeUnit::Microsecond);
-pub const DURATION: DataType = DataType::Duration(TimeUnit::Microsecond);
+pub(crate) const TIMESTAMP: DataType = DataType::Timestamp(TimeUnit::Microsecond, None);
+pub(crate) const TIME: DataType = DataType::Time64(TimeUnit::Microsecond);
+pub(crate) const DURATION: DataType = DataType::Duration(TimeUnit::Microsecond);
 /// By how much a year of 365.25 days exceeds twelve months of 30 days.
 const YEAR_EXCESS_SECONDS: f64 = 5.25 * 86_400.0;
 
-pub fn timestamptz() -> DataType {
+pub(crate) fn timestamptz() -> DataType {
     DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()))
 }
 
-pub fn is_interval(data_type: &DataType) -> bool {
+pub(crate) fn is_interval(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Interval(_) | DataType::Duration(_))
 }
 
-pub fn is_timestamp(data_type: &DataType) -> bool {
+pub(crate) fn is_timestamp(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Timestamp(..))
 }
 
-pub fn cast_in_place(expr: &mut Expr, data_type: DataType) {
+pub(crate) fn cast_in_place(expr: &mut Expr, data_type: DataType) {
     *expr = cast(std::mem::take(expr), data_type);
 }
 
 /// The type that the dates, durations and texts among `types` are converted to, if any need to be.
-pub fn common_type(types: &[DataType]) -> Option<DataType> {
+pub(crate) fn common_type(types: &[DataType]) -> Option<DataType> {
     let has_text = types.iter().any(DataType::is_string);
     if types.iter().any(is_timestamp) {
         let has = |wanted: fn(&DataType) -> bool| types.iter().any(wanted);
@@ -62,7 +62,7 @@ pub fn common_type(types: &[DataType]) -> Option<DataType> {
 }
 
 /// Casts the operands of an arithmetic operator. Returns the whole operation if DataFusion has none for them.
-pub fn arithmetic(
+pub(crate) fn arithmetic(
     op: &BinaryOperator,
     [left, right]: [&mut Expr; 2],
     schema: &DFSchema,
@@ -114,7 +114,7 @@ fn is_days(interval: &Expr) -> bool {
 }
 
 /// Corrects one expression in ways that keep its type.
-pub fn rewrite(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+pub(crate) fn rewrite(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     if let Expr::BinaryExpr(binary) = &expr
         && is_comparison(binary.op)
     {
@@ -195,7 +195,7 @@ fn require_exact_range(length: &str, key: &DataType) -> Result<()> {
 
 /// Gives microseconds to the columns of `VALUES` that DataFusion has cast to nanoseconds because they mix dates
 /// and timestamps.
-pub fn unify_values(mut values: Values) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn unify_values(mut values: Values) -> Result<Transformed<LogicalPlan>> {
     let mut fields: Vec<Field> = values.schema.fields().iter().map(|it| Field::clone(it)).collect();
     let mut is_changed = false;
     for (column, field) in fields.iter_mut().enumerate() {

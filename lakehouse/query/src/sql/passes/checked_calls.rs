@@ -36,12 +36,12 @@ const CONCATENATION: &str = "||";
 const ELEMENT_BYTES: usize = 8;
 
 /// Rewrites one node.
-pub fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     rewrite_expressions(plan, check_call)
 }
 
 /// Rewrites one expression whose types have been coerced, and fails if simplifying it would take too much memory.
-pub fn check_expression(expr: Expr, schema: &DFSchema) -> Result<Expr> {
+pub(crate) fn check_expression(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     check_growth(&expr)?;
     Ok(expr.transform_up(|expr| check_call(expr, schema))?.data)
 }
@@ -73,7 +73,7 @@ fn check_call(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     }))
 }
 
-pub fn has_any_size(result: &DataType) -> bool {
+pub(crate) fn has_any_size(result: &DataType) -> bool {
     !(result.is_primitive() || matches!(result, DataType::Boolean | DataType::Null))
 }
 

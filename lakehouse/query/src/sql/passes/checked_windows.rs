@@ -11,7 +11,7 @@ use super::checked_calls::has_any_size;
 use crate::memory;
 
 /// `is_whole` tells whether the frame is the whole partition, so that one value is copied into all rows.
-pub fn checked(
+pub(crate) fn checked(
     inner: Box<dyn Accumulator>,
     args: &AccumulatorArgs,
     is_whole: bool,

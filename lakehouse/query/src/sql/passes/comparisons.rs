@@ -65,12 +65,12 @@ fn has_variants(data_type: &DataType) -> bool {
 }
 
 /// Rewrites one node.
-pub fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     rewrite_expressions(plan, rewrite)?.transform_data(rewrite_node)
 }
 
 /// Rewrites one expression, but not its operands.
-pub fn rewrite(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+pub(crate) fn rewrite(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let mut keys = Keys { schema, is_changed: false };
     match &mut expr {
         Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field })

@@ -14,7 +14,7 @@ use super::materialized;
 use crate::sql::builtins::conversions::{rewrite, unify_inputs};
 
 /// Rewrites a plan and its subqueries.
-pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
     let mut is_changed = false;
     let rewritten = materialized::transform_up(plan, |plan| {
         let plan = rewrite_expressions(plan, rewrite)?.transform_data(unify_inputs)?;
@@ -25,15 +25,15 @@ pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 /// Rewrites one node.
-pub type Rule = fn(LogicalPlan) -> Result<Transformed<LogicalPlan>>;
+pub(crate) type Rule = fn(LogicalPlan) -> Result<Transformed<LogicalPlan>>;
 
 /// Applies each rule in turn to all nodes of a plan and its subqueries, from the leaves up.
-pub fn each_node(plan: LogicalPlan, rules: &[Rule]) -> Result<LogicalPlan> {
+pub(crate) fn each_node(plan: LogicalPlan, rules: &[Rule]) -> Result<LogicalPlan> {
     rules.iter().try_fold(plan, |plan, rule| Ok(plan.transform_up_with_subqueries(rule)?.data))
 }
 
 /// Applies `rule` to the expressions of one node, from the leaves up, and keeps the node's column names.
-pub fn rewrite_expressions(
+pub(crate) fn rewrite_expressions(
     plan: LogicalPlan,
     rule: impl Fn(Expr, &DFSchema) -> Result<Transformed<Expr>>,
 ) -> Result<Transformed<LogicalPlan>> {
@@ -49,7 +49,7 @@ pub fn rewrite_expressions(
 }
 
 /// Applies `rule` to each whole expression of one node, or key of a grouping set, and keeps the node's column names.
-pub fn map_named(
+pub(crate) fn map_named(
     plan: LogicalPlan,
     mut rule: impl FnMut(Expr) -> Result<Transformed<Expr>>,
 ) -> Result<Transformed<LogicalPlan>> {
@@ -69,7 +69,7 @@ pub fn map_named(
 }
 
 /// Lets `change` edit the calls of a node, if that is a window.
-pub fn rewrite_windows(
+pub(crate) fn rewrite_windows(
     plan: LogicalPlan,
     change: impl Fn(&mut WindowFunction, &DFSchema),
 ) -> Result<Transformed<LogicalPlan>> {

@@ -24,7 +24,7 @@ use crate::sql::builtins::functions::Function;
 const DEPTH_MAX: usize = 8;
 
 /// Rewrites one node of an optimised plan.
-pub fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     match plan {
         LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) => {
             rewrite_expressions(plan, rewrite)

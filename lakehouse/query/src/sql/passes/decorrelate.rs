@@ -13,15 +13,15 @@
 //! DataFusion's optimiser keeps the shapes in `simple`, which need no domain.
 
 mod aggregates;
-pub mod build;
+pub(crate) mod build;
 mod domain;
 mod equivalents;
 mod joins;
 mod lists;
 mod outer;
 mod outer_aggregates;
-pub mod rows;
-pub mod scope;
+pub(crate) mod rows;
+pub(crate) mod scope;
 mod simple;
 mod storage;
 mod tables;
@@ -38,16 +38,16 @@ use datafusion::logical_expr::{Distinct, Filter, LogicalPlan};
 use nilas_base::HashSet;
 
 use self::outer::Outer;
-pub use self::outer_aggregates::OUTER_AGGREGATE;
-pub use self::rows::ROW_COMPARISON;
+pub(crate) use self::outer_aggregates::OUTER_AGGREGATE;
+pub(crate) use self::rows::ROW_COMPARISON;
 use self::simple::Place;
-pub use self::tables::correct_table;
+pub(crate) use self::tables::correct_table;
 use super::convert::{each_node, map_named};
 use super::subqueries::has_node;
 use crate::memory;
 
 /// Rewrites a plan and its subqueries.
-pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
     let plan = aggregates::resolve_grouping(plan)?;
     let plan = each_node(plan, &[outer_aggregates::resolve, rows::resolve, scope::expose_to_sort])?;
     let rewriter = Rewriter { names_made: Cell::new(0), used_names: storage::used_names(&plan)? };

@@ -11,7 +11,7 @@ use datafusion::logical_expr::{Join, JoinType, LogicalPlan};
 use super::decorrelate::build;
 
 /// Rewrites one node.
-pub fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     match plan {
         LogicalPlan::Join(join) if counts_duplicates(&join) => {
             match_copies(join).map(Transformed::yes)
@@ -21,7 +21,7 @@ pub fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 }
 
 /// Gives all inputs of a union its names. Type coercion would mix them with their own, and the optimiser may remove the first input.
-pub fn name_inputs(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn name_inputs(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let LogicalPlan::Union(union) = &plan else { return Ok(Transformed::no(plan)) };
     let names = Arc::clone(&union.schema);
     plan.map_children(|input| {

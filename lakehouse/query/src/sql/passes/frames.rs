@@ -29,12 +29,12 @@ const MERGEABLE: [&str; 7] = ["sum", "avg", "bool_and", "bool_or", "bit_and", "b
 const STATISTICS: [&str; 5] = ["var", "stddev", "covar", "corr", "regr_"];
 
 /// Rewrites one node, after type coercion. It changes no column's name or type.
-pub fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     rewrite_windows(plan, wrap)
 }
 
 /// The optimiser gives a shared key an alias in only some calls of a window, and the planner asserts that their keys are equal.
-pub fn unalias_keys(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn unalias_keys(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     rewrite_windows(plan, |call, _| {
         let order = call.params.order_by.iter_mut().map(|key| &mut key.expr);
         for key in call.params.partition_by.iter_mut().chain(order) {

@@ -27,7 +27,7 @@ const SETS_MAX: usize = 32;
 type Omitted = u32;
 
 /// Rewrites an optimised plan and its subqueries.
-pub fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     plan.transform_up_with_subqueries(|plan| {
         if let LogicalPlan::Aggregate(aggregate) = &plan
             && let Some(cascade) = Cascade::new(aggregate)

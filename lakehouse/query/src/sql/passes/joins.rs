@@ -13,11 +13,11 @@ use datafusion::logical_expr::{Join, JoinType, LogicalPlan, Projection};
 
 use super::subqueries::replace_nodes;
 
-pub use self::estimate::Estimator;
-pub use self::sides::HashedSides;
+pub(crate) use self::estimate::Estimator;
+pub(crate) use self::sides::HashedSides;
 
 /// An optimised plan with the same rows and, by the estimates, smaller intermediate results.
-pub fn reorder(plan: LogicalPlan, estimator: &Estimator) -> Result<LogicalPlan> {
+pub(crate) fn reorder(plan: LogicalPlan, estimator: &Estimator) -> Result<LogicalPlan> {
     let plan = replace_nodes(plan, |node| match node {
         LogicalPlan::Join(join) => Ok(lower_semi_join(join, estimator)),
         _ => Ok(None),

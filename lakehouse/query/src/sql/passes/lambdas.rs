@@ -23,7 +23,7 @@ use super::convert::map_named;
 use super::subqueries::has_expression;
 
 /// Rewrites an optimised plan. No later pass sees into these calls.
-pub fn apply(plan: LogicalPlan, properties: &ExecutionProps) -> Result<LogicalPlan> {
+pub(crate) fn apply(plan: LogicalPlan, properties: &ExecutionProps) -> Result<LogicalPlan> {
     let is_call = |expr: &Expr| matches!(expr, Expr::HigherOrderFunction(_));
     let rewritten = plan.transform_up_with_subqueries(|node| {
         // A scan plans its filters for all of the table's columns.

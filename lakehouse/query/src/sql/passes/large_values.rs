@@ -33,7 +33,7 @@ const CUBE_ITEMS_MAX: usize = 16;
 const NESTED_QUANTIFIERS_MAX: usize = 4;
 
 /// Refuses the syntax that is multiplied before there is a plan whose growth could be checked.
-pub fn check_syntax(node: &impl Visit) -> crate::error::Result<()> {
+pub(crate) fn check_syntax(node: &impl Visit) -> crate::error::Result<()> {
     walk::expressions(node, |expr| {
         let message = match expr {
             ast::Expr::Cube(items) if items.len() > CUBE_ITEMS_MAX => format!(
@@ -62,7 +62,7 @@ fn quantifiers(expr: &ast::Expr) -> usize {
 }
 
 /// The most rows that a batch of `plan` should have.
-pub fn batch_rows_max(plan: &LogicalPlan) -> Result<usize> {
+pub(crate) fn batch_rows_max(plan: &LogicalPlan) -> Result<usize> {
     let mut largest_bytes = 1;
     for_each_expression(plan, &mut |node, expr| {
         if let Expr::Literal(value, _) = expr
@@ -76,7 +76,7 @@ pub fn batch_rows_max(plan: &LogicalPlan) -> Result<usize> {
 }
 
 /// Fails if a call asks for too much.
-pub fn check_call(function: &str, call: &ScalarFunctionArgs) -> Result<()> {
+pub(crate) fn check_call(function: &str, call: &ScalarFunctionArgs) -> Result<()> {
     if !GROWING.contains(&function) {
         return Ok(());
     }

@@ -20,7 +20,7 @@ use crate::service::true_schema;
 
 /// One such result.
 #[derive(Debug)]
-pub struct Materialized {
+pub(crate) struct Materialized {
     pub id: MaterializedCteId,
     pub name: String,
     pub body: Arc<LogicalPlan>,
@@ -28,30 +28,30 @@ pub struct Materialized {
 
 impl Materialized {
     /// `name` appears in `EXPLAIN`.
-    pub fn new(name: String, body: LogicalPlan) -> Self {
+    pub(crate) fn new(name: String, body: LogicalPlan) -> Self {
         Self { id: MaterializedCteId::next(), name, body: Arc::new(body) }
     }
 
     /// Reads the result.
-    pub fn scan(&self) -> LogicalPlan {
+    pub(crate) fn scan(&self) -> LogicalPlan {
         let scan = MaterializedCteScan::new(self.id, &self.name, true_schema(&self.body));
         LogicalPlan::MaterializedCte(MaterializedCtePlan::Scan(scan))
     }
 
     /// Provides the result to the scans in `plan`.
-    pub fn around(self, plan: LogicalPlan) -> LogicalPlan {
+    pub(crate) fn around(self, plan: LogicalPlan) -> LogicalPlan {
         let Self { id, name, body } = self;
         let node = MaterializedCte { id, name, cte: body, continuation: Arc::new(plan) };
         LogicalPlan::MaterializedCte(MaterializedCtePlan::Cte(node))
     }
 }
 
-pub fn is_scan(node: &LogicalPlan, id: MaterializedCteId) -> bool {
+pub(crate) fn is_scan(node: &LogicalPlan, id: MaterializedCteId) -> bool {
     matches!(node, LogicalPlan::MaterializedCte(MaterializedCtePlan::Scan(scan)) if scan.id == id)
 }
 
 /// The scans of a result. One in the step of a recursive query counts more than once.
-pub fn count_scans(plan: &LogicalPlan, id: MaterializedCteId) -> usize {
+pub(crate) fn count_scans(plan: &LogicalPlan, id: MaterializedCteId) -> usize {
     let mut count = 0;
     for_each_node(plan, &mut |node| {
         count += usize::from(match node {
@@ -63,12 +63,16 @@ pub fn count_scans(plan: &LogicalPlan, id: MaterializedCteId) -> usize {
 }
 
 /// Puts `rows` in the place of each scan of a result.
-pub fn inline(plan: LogicalPlan, id: MaterializedCteId, rows: &LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn inline(
+    plan: LogicalPlan,
+    id: MaterializedCteId,
+    rows: &LogicalPlan,
+) -> Result<LogicalPlan> {
     replace_scans(plan, &|node| is_scan(node, id), &|_| Ok(rows.clone()))
 }
 
 /// Puts `rows` in the place of some scans. They may bring outer columns into a subquery.
-pub fn replace_scans(
+pub(crate) fn replace_scans(
     plan: LogicalPlan,
     is_replaced: &dyn Fn(&LogicalPlan) -> bool,
     rows: &dyn Fn(&LogicalPlan) -> Result<LogicalPlan>,
@@ -86,7 +90,7 @@ pub fn replace_scans(
 
 /// Gives the scans of each result the types that its body has after `rewrite`, before `rewrite` sees their readers.
 /// `rewrite` gets every node, from the leaves up.
-pub fn transform_up(
+pub(crate) fn transform_up(
     plan: LogicalPlan,
     mut rewrite: impl FnMut(LogicalPlan) -> Result<Transformed<LogicalPlan>>,
 ) -> Result<Transformed<LogicalPlan>> {
@@ -117,7 +121,7 @@ pub fn transform_up(
     plan.transform_down_up_with_subqueries(enter, leave)
 }
 
-pub fn stored_by(node: &LogicalPlan) -> Option<&MaterializedCte> {
+pub(crate) fn stored_by(node: &LogicalPlan) -> Option<&MaterializedCte> {
     match node {
         LogicalPlan::MaterializedCte(MaterializedCtePlan::Cte(stored)) => Some(stored),
         _ => None,
@@ -126,7 +130,7 @@ pub fn stored_by(node: &LogicalPlan) -> Option<&MaterializedCte> {
 
 /// DataFusion starts all scalar subqueries at once, but one may read a result whose body needs another. It lists those
 /// of a body before those of its readers, so here each reader waits for the subqueries before it.
-pub fn order_subqueries(
+pub(crate) fn order_subqueries(
     logical: &LogicalPlan,
     plan: Arc<dyn ExecutionPlan>,
 ) -> Result<Arc<dyn ExecutionPlan>> {

@@ -15,13 +15,13 @@ use crate::sql::builtins::conversions::type_of;
 
 /// Whether a plan may compute a result once and store it for several readers.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Reuse {
+pub(crate) enum Reuse {
     Allowed,
     Never,
 }
 
 /// A plan that is ready for the physical planner.
-pub struct Optimized {
+pub(crate) struct Optimized {
     pub plan: LogicalPlan,
     pub sides: Arc<HashedSides>,
     /// Whether [`Reuse::Never`] would give another plan.
@@ -29,7 +29,7 @@ pub struct Optimized {
 }
 
 /// Turns off the rules that `plan` does not need or cannot take.
-pub fn select_rules(state: &mut SessionState, plan: &LogicalPlan) {
+pub(crate) fn select_rules(state: &mut SessionState, plan: &LogicalPlan) {
     let is_access =
         |expr: &Expr| matches!(expr, Expr::ScalarFunction(call) if call.name() == "get_field");
     let reads_members = has_node(plan, &|node| has_expression(node, &is_access));
@@ -43,7 +43,7 @@ pub fn select_rules(state: &mut SessionState, plan: &LogicalPlan) {
 
 /// Whether an optimised plan joins or sorts by a list or struct. A dynamic filter would hold its least and greatest
 /// value by one order of nulls, and a scan would compare with those by another.
-pub fn has_nested_keys(plan: &LogicalPlan) -> bool {
+pub(crate) fn has_nested_keys(plan: &LogicalPlan) -> bool {
     let is_nested = |key: &Expr, rows: &LogicalPlan| type_of(key, rows.schema()).is_nested();
     has_node(plan, &|node| match node {
         LogicalPlan::Join(join) => join.on.iter().any(|(key, _)| is_nested(key, &join.left)),

@@ -20,12 +20,12 @@ const WIDE: DataType = DataType::Decimal128(20, 0);
 const NARROW_DIGITS_MAX: u8 = 28;
 
 /// Rewrites one node.
-pub fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     rewrite_expressions(plan, check_arithmetic)?.transform_data(check_sums)
 }
 
 /// Rewrites one expression, but not its operands.
-pub fn check_arithmetic(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+pub(crate) fn check_arithmetic(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     Ok(match expr {
         Expr::BinaryExpr(BinaryExpr {
             left,

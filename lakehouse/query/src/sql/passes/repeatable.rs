@@ -16,15 +16,15 @@ use crate::sql::builtins::conversions::type_of;
 const AGGREGATES: [&str; 9] =
     ["count", "min", "max", "bool_and", "bool_or", "bit_and", "bit_or", "bit_xor", "grouping"];
 /// The window functions that give tied rows one value.
-pub const RANKS: [&str; 4] = ["rank", "dense_rank", "percent_rank", "cume_dist"];
+pub(crate) const RANKS: [&str; 4] = ["rank", "dense_rank", "percent_rank", "cume_dist"];
 
 /// `plan` need not have been analysed.
-pub fn is_proved(plan: &LogicalPlan) -> bool {
+pub(crate) fn is_proved(plan: &LogicalPlan) -> bool {
     !has_node(plan, &|node| !is_known(node) || has_expression(node, &|it| may_vary(it, node)))
 }
 
 /// Whether `expr` has the same value in later statements too, unlike `now()`.
-pub fn is_immutable(expr: &Expr) -> Result<bool> {
+pub(crate) fn is_immutable(expr: &Expr) -> Result<bool> {
     let varies = |part: &Expr| {
         Ok(matches!(part, Expr::ScalarFunction(call)
             if call.func.signature().volatility != Volatility::Immutable))

@@ -31,7 +31,7 @@ use crate::sql::syntax::spelling::HIDDEN;
 /// its table, and a plan whose rows have been passed on cannot be run again.
 const HELD_BYTES_MAX: usize = 4 << 20;
 /// How long the first rows of a table wait for further ones, whose files may turn out to be missing.
-pub const HOLD_TIME: Duration = Duration::from_millis(500);
+pub(crate) const HOLD_TIME: Duration = Duration::from_millis(500);
 /// A sort can spill only whole batches, and the retry divides the memory among many sorts.
 const RETRY_BATCH_ROWS_MAX: usize = 1024;
 /// The tasks of a dropped plan release their memory when they are next scheduled.
@@ -43,7 +43,7 @@ const CORRECTIONS: [Rule; 5] =
     [duplicates::apply, comparisons::apply, overflow::apply, frames::apply, checked_calls::apply];
 
 /// The plan with its final types.
-pub fn analyze(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn analyze(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
     let options = state.config_options();
     decorrelate::apply(plan)
         .and_then(|plan| each_node(plan, &[duplicates::name_inputs]))
@@ -56,7 +56,7 @@ pub fn analyze(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 /// Coerces and corrects an expression that is evaluated outside of a plan.
-pub fn analyze_expression(expr: Expr, schema: &DFSchema) -> Result<Expr, DataFusionError> {
+pub(crate) fn analyze_expression(expr: Expr, schema: &DFSchema) -> Result<Expr, DataFusionError> {
     let expr = expr.rewrite(&mut TypeCoercionRewriter::new(schema))?.data;
     let expr = expr.transform_up(|expr| comparisons::rewrite(expr, schema))?.data;
     let expr = expr.transform_up(|expr| overflow::check_arithmetic(expr, schema))?.data;
@@ -190,12 +190,12 @@ pub(crate) async fn hold_back(
 }
 
 /// A stream of one batch.
-pub fn single(batch: RecordBatch) -> SendableRecordBatchStream {
+pub(crate) fn single(batch: RecordBatch) -> SendableRecordBatchStream {
     Box::pin(RecordBatchStreamAdapter::new(batch.schema(), stream::iter([Ok(batch)])))
 }
 
 /// An error of planning, with the position of the column that it names.
-pub fn plan_error(error: DataFusionError) -> QueryError {
+pub(crate) fn plan_error(error: DataFusionError) -> QueryError {
     let span = match error.find_root() {
         DataFusionError::SchemaError(error, _) => match &**error {
             SchemaError::FieldNotFound { field, .. }

@@ -17,13 +17,13 @@ use datafusion::logical_expr::{
     TableSource,
 };
 
-pub use self::benefit::is_worthwhile;
+pub(crate) use self::benefit::is_worthwhile;
 use super::decorrelate::build;
 use super::materialized::{self, Materialized, stored_by};
 use super::subqueries::{for_each_node, has_node, replace_nodes};
 
 /// The name of a stored result whose rows and columns matter only if a use needs them.
-pub const REPEATED: &str = "repeated WITH query";
+pub(crate) const REPEATED: &str = "repeated WITH query";
 
 type Optimize<'a> = &'a dyn Fn(LogicalPlan) -> Result<LogicalPlan>;
 
@@ -44,7 +44,7 @@ impl TableSource for Placeholder {
 }
 
 /// The optimised form of an analysed plan, unless it has nothing to share or sharing would lose its filters.
-pub fn apply(plan: &LogicalPlan, optimize: Optimize) -> Result<Option<LogicalPlan>> {
+pub(crate) fn apply(plan: &LogicalPlan, optimize: Optimize) -> Result<Option<LogicalPlan>> {
     let repeated = repeats::find(plan)?;
     if repeated.is_empty() {
         return Ok(None);
@@ -67,7 +67,7 @@ pub fn apply(plan: &LogicalPlan, optimize: Optimize) -> Result<Option<LogicalPla
 
 /// Optimises `plan`, and restricts its [`REPEATED`] results to what their uses need. Each moves to the root, so it must
 /// read neither a result that stays in place nor the rows of a recursive query. `depth` counts those that have moved.
-pub fn narrow(plan: LogicalPlan, depth: usize, optimize: Optimize) -> Result<LogicalPlan> {
+pub(crate) fn narrow(plan: LogicalPlan, depth: usize, optimize: Optimize) -> Result<LogicalPlan> {
     let is_recursive = has_node(&plan, &|node| matches!(node, LogicalPlan::RecursiveQuery(_)));
     let mut taken = None;
     let rest = plan.transform_down_with_subqueries(|node| match stored_by(&node) {

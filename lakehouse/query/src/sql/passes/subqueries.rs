@@ -8,27 +8,27 @@ use datafusion::error::Result;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
 /// Whether `plan` or any of its subqueries has such a node.
-pub fn has_node(plan: &LogicalPlan, is_wanted: &dyn Fn(&LogicalPlan) -> bool) -> bool {
+pub(crate) fn has_node(plan: &LogicalPlan, is_wanted: &dyn Fn(&LogicalPlan) -> bool) -> bool {
     has_stopped(plan.apply_with_subqueries(|node| stop_if(is_wanted(node))))
 }
 
 /// Whether an expression in `plan` has a subquery.
-pub fn has_subquery(plan: &LogicalPlan) -> bool {
+pub(crate) fn has_subquery(plan: &LogicalPlan) -> bool {
     has_stopped(plan.apply(|node| node.apply_subqueries(|_| stop_if(true))))
 }
 
 /// Whether one node has such an expression, outside its subqueries.
-pub fn has_expression(node: &LogicalPlan, is_wanted: &dyn Fn(&Expr) -> bool) -> bool {
+pub(crate) fn has_expression(node: &LogicalPlan, is_wanted: &dyn Fn(&Expr) -> bool) -> bool {
     has_stopped(node.apply_expressions(|expr| expr.apply(|part| stop_if(is_wanted(part)))))
 }
 
 /// Whether `node` is the scan of such a table.
-pub fn scans<T: TableProvider>(node: &LogicalPlan) -> bool {
+pub(crate) fn scans<T: TableProvider>(node: &LogicalPlan) -> bool {
     matches!(node, LogicalPlan::TableScan(it) if source_as_provider(&it.source).is_ok_and(|it| it.is::<T>()))
 }
 
 /// The size of `plan` with its subqueries, or a number above `limit`.
-pub fn count_nodes(plan: &LogicalPlan, limit: usize) -> usize {
+pub(crate) fn count_nodes(plan: &LogicalPlan, limit: usize) -> usize {
     let mut nodes = 0;
     let _ = plan.apply_with_subqueries(|_| {
         nodes += 1;
@@ -38,7 +38,7 @@ pub fn count_nodes(plan: &LogicalPlan, limit: usize) -> usize {
 }
 
 /// Shows each node to `visit`, from the root down.
-pub fn for_each_node(plan: &LogicalPlan, visit: &mut dyn FnMut(&LogicalPlan)) {
+pub(crate) fn for_each_node(plan: &LogicalPlan, visit: &mut dyn FnMut(&LogicalPlan)) {
     let _ = plan.apply_with_subqueries(|node| {
         visit(node);
         Ok(TreeNodeRecursion::Continue)
@@ -46,7 +46,7 @@ pub fn for_each_node(plan: &LogicalPlan, visit: &mut dyn FnMut(&LogicalPlan)) {
 }
 
 /// Shows each expression and its parts to `visit`, with their node, up to the first error.
-pub fn for_each_expression(
+pub(crate) fn for_each_expression(
     plan: &LogicalPlan,
     visit: &mut dyn FnMut(&LogicalPlan, &Expr) -> Result<()>,
 ) -> Result<()> {
@@ -57,7 +57,7 @@ pub fn for_each_expression(
 }
 
 /// Replaces the nodes for which `better` returns another, from the root down.
-pub fn replace_nodes(
+pub(crate) fn replace_nodes(
     plan: LogicalPlan,
     better: impl Fn(&LogicalPlan) -> Result<Option<LogicalPlan>>,
 ) -> Result<LogicalPlan> {

@@ -15,7 +15,7 @@ use crate::sql::builtins::nested;
 use crate::text::uuids::UUID;
 
 /// For each column, whether its values of 16 bytes are UUIDs. None if they are mixed, or their origin is unknown.
-pub fn trace(plan: &LogicalPlan) -> Result<Vec<Option<bool>>> {
+pub(crate) fn trace(plan: &LogicalPlan) -> Result<Vec<Option<bool>>> {
     let mut columns = vec![None; plan.schema().fields().len()];
     for (index, field) in plan.schema().fields().iter().enumerate() {
         if !nested::contains(field.data_type(), &UUID) {

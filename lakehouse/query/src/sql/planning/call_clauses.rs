@@ -25,7 +25,7 @@ const UNSIGNED: [&str; 6] =
 const WITHOUT_DISTINCT: [&str; 2] = ["nth_value", "approx_percentile_cont"];
 
 /// Plans a call without `OVER`.
-pub fn aggregate(call: RawAggregateExpr, calls: &Calls) -> Result<Expr> {
+pub(crate) fn aggregate(call: RawAggregateExpr, calls: &Calls) -> Result<Expr> {
     let RawAggregateExpr { func, mut args, distinct, filter, order_by, null_treatment } = call;
     let name = func.name().to_owned();
     check_distinct(&name, distinct && WITHOUT_DISTINCT.contains(&func.name()))?;
@@ -52,7 +52,7 @@ pub fn aggregate(call: RawAggregateExpr, calls: &Calls) -> Result<Expr> {
 }
 
 /// Plans a call with `OVER`.
-pub fn window(mut call: RawWindowExpr, calls: &Calls) -> Result<Expr> {
+pub(crate) fn window(mut call: RawWindowExpr, calls: &Calls) -> Result<Expr> {
     check_window(&mut call)?;
     let name = call.func_def.name().to_owned();
     // DataFusion takes only a constant as the default, and casts it to the type of the value, which may have too few digits.

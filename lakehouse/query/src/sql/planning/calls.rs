@@ -19,7 +19,7 @@ use crate::service::Query;
 const FUNCTIONS: &[&str] = &["vector_search", "graph_neighbors", "graph_hops", "graph_paths"];
 
 /// Computes arguments before the statement is planned.
-pub struct Constants<'a> {
+pub(crate) struct Constants<'a> {
     /// The value of an expression, or `None` if it is not constant.
     pub evaluate: &'a dyn Fn(Expr) -> Result<Option<ScalarValue>>,
     /// False if the statement is only described.
@@ -27,19 +27,19 @@ pub struct Constants<'a> {
 }
 
 /// A name in lower case, unless it has several parts.
-pub fn plain_name(name: &ObjectName) -> Option<String> {
+pub(crate) fn plain_name(name: &ObjectName) -> Option<String> {
     let [part] = name.0.as_slice() else { return None };
     Some(part.as_ident()?.value.to_lowercase())
 }
 
 /// The function that `name` refers to, if it is one of these.
-pub fn function(name: &ObjectName) -> Option<&'static str> {
+pub(crate) fn function(name: &ObjectName) -> Option<&'static str> {
     let name = plain_name(name)?;
     FUNCTIONS.iter().copied().find(|function| *function == name)
 }
 
 /// The name of the table, and the rest of the call.
-pub fn evaluate(
+pub(crate) fn evaluate(
     function: &'static str,
     arguments: TableFunctionArgs,
     constants: &Constants<'_>,
@@ -79,7 +79,11 @@ pub fn evaluate(
 }
 
 /// The rows of a call on `scan`. Nothing is read before the plan is executed.
-pub fn provider(query: &Arc<Query>, scan: TableScan, call: Call) -> Result<Arc<dyn TableProvider>> {
+pub(crate) fn provider(
+    query: &Arc<Query>,
+    scan: TableScan,
+    call: Call,
+) -> Result<Arc<dyn TableProvider>> {
     match call.function {
         "vector_search" => vector_search::provider(query, scan, &call),
         "graph_neighbors" => graph::provider(query, scan, call, TraversalKind::Neighbors),

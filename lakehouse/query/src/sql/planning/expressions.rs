@@ -33,9 +33,9 @@ use crate::sql::syntax::tokens::JSON_ARROW;
 /// Significant bits of a `REAL`.
 const REAL_BITS: u64 = 24;
 /// The functions that are put into a statement, and that its expression planners replace.
-pub const MARKERS: [&str; 3] = [TEXT, PARAMETER, CASE];
+pub(crate) const MARKERS: [&str; 3] = [TEXT, PARAMETER, CASE];
 /// The functions that are put into a statement, and that stay in its plan.
-pub const KERNELS: [Kernel; 3] = [OUTER_AGGREGATE, ROW_COMPARISON, NUMBERED];
+pub(crate) const KERNELS: [Kernel; 3] = [OUTER_AGGREGATE, ROW_COMPARISON, NUMBERED];
 
 /// A guard for `array_has_any`, in which DataFusion gives false for a null and an empty list.
 fn are_present(left: &Expr, right: &Expr) -> Expr {
@@ -44,13 +44,13 @@ fn are_present(left: &Expr, right: &Expr) -> Expr {
 
 /// Runs before DataFusion's own expression planners.
 #[derive(Debug)]
-pub struct Expressions {
+pub(crate) struct Expressions {
     parameters: Parameters,
     calls: Calls,
 }
 
 impl Expressions {
-    pub fn new(parameters: Parameters) -> Self {
+    pub(crate) fn new(parameters: Parameters) -> Self {
         Self { parameters, calls: Calls::default() }
     }
 
@@ -196,7 +196,7 @@ impl ExprPlanner for Expressions {
 
 /// Nanoseconds, DataFusion's default, reach only from the year 1677 to 2262.
 #[derive(Debug)]
-pub struct Types;
+pub(crate) struct Types;
 
 impl TypePlanner for Types {
     fn plan_type_field(&self, sql_type: &ast::DataType) -> Result<Option<FieldRef>> {

@@ -47,7 +47,7 @@ const OPTIONS: [&str; 13] = [
 ];
 
 /// One call, with its arguments checked.
-pub struct Call {
+pub(crate) struct Call {
     function: &'static str,
     location: String,
     options: Options,
@@ -55,7 +55,7 @@ pub struct Call {
 }
 
 /// The calls in `node`. Each becomes a reference to a table, numbered from `first` on.
-pub fn take_calls(
+pub(crate) fn take_calls(
     node: &mut impl VisitMut,
     constants: &Constants<'_>,
     first: usize,
@@ -77,7 +77,7 @@ pub fn take_calls(
 }
 
 /// The rows of each call, under the name that `EXPLAIN` shows.
-pub async fn providers(
+pub(crate) async fn providers(
     query: &Query,
     calls: Vec<Call>,
 ) -> Result<Vec<(TableName, Arc<dyn TableProvider>)>> {

@@ -30,12 +30,12 @@ use crate::sql::syntax::{invalid_at, walk};
 use crate::type_names::type_name;
 
 /// The index of the column with this name. Letter case matters only if it tells two columns apart.
-pub fn column_named(columns: &SchemaRef, name: &str) -> Result<usize> {
+pub(crate) fn column_named(columns: &SchemaRef, name: &str) -> Result<usize> {
     column_index(columns.fields(), &Ident::with_quote('"', name))
 }
 
 /// A condition on `columns`, with its constants evaluated.
-pub fn parse_condition(
+pub(crate) fn parse_condition(
     query: &Query,
     session: &SessionState,
     columns: &SchemaRef,
@@ -58,7 +58,7 @@ pub fn parse_condition(
 }
 
 /// A condition on the rows of `scan`, for a search.
-pub fn row_filter(query: &Query, scan: &TableScan, text: &str) -> Result<Filter> {
+pub(crate) fn row_filter(query: &Query, scan: &TableScan, text: &str) -> Result<Filter> {
     let session = query.session();
     // A position would be mistaken for one in the statement.
     let condition = parse_condition(query, &session, scan.columns(), text).map_err(|error| {

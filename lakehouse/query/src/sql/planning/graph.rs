@@ -11,7 +11,7 @@ use datafusion::common::ScalarValue;
 use futures::FutureExt;
 use serde_json::{Map, Value};
 
-pub use self::arguments::{TraversalKind, graph_request};
+pub(crate) use self::arguments::{TraversalKind, graph_request};
 use crate::error::{ErrorKind, Result};
 use crate::graph::traverse;
 use crate::scan::TableScan;
@@ -24,7 +24,7 @@ const ROWS_ESTIMATE: usize = 1000;
 const COLUMN_ARGUMENTS: [&str; 4] = ["source", "target", "weight", "columns"];
 
 /// Checks the arguments of a call.
-pub fn provider(
+pub(crate) fn provider(
     query: &Arc<Query>,
     scan: TableScan,
     call: Call,

@@ -28,7 +28,7 @@ const ROWS_ESTIMATE: usize = 1000;
 
 /// A table of `information_schema`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Listing {
+pub(crate) enum Listing {
     Schemata,
     Tables,
     Views,
@@ -39,7 +39,7 @@ pub enum Listing {
 type Row = Vec<Option<String>>;
 
 /// The table of `information_schema` that a name refers to, if any. Its catalog is empty if it covers all.
-pub fn find(
+pub(crate) fn find(
     query: &Query,
     parts: &[String],
     defaults: &NameDefaults,
@@ -100,7 +100,11 @@ impl Listing {
 }
 
 /// One such table. An empty `catalog` stands for all.
-pub fn provider(query: &Arc<Query>, listing: Listing, catalog: &str) -> Arc<dyn TableProvider> {
+pub(crate) fn provider(
+    query: &Arc<Query>,
+    listing: Listing,
+    catalog: &str,
+) -> Arc<dyn TableProvider> {
     let mut catalogs = query.service.lakehouse.catalogs();
     catalogs.retain(|name| catalog.is_empty() || name == catalog);
     let run = move |query: Arc<Query>, wanted: Wanted| {

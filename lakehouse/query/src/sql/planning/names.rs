@@ -24,7 +24,7 @@ const NESTED: &str = "$nested:";
 const METADATA_TABLES: [&str; 4] = ["snapshots", "files", "refs", "history"];
 
 /// One use of a table.
-pub struct Reference {
+pub(crate) struct Reference {
     pub name: TableName,
     pub view: View,
     pub span: Span,
@@ -34,7 +34,7 @@ pub struct Reference {
 
 /// What is read of a table.
 #[derive(PartialEq)]
-pub enum View {
+pub(crate) enum View {
     Current,
     /// `"table@name"`.
     Named(String),
@@ -49,7 +49,7 @@ pub enum View {
 }
 
 /// An identifier as the catalog spells it: in lower case unless quoted.
-pub fn catalog_spelling(ident: &Ident) -> String {
+pub(crate) fn catalog_spelling(ident: &Ident) -> String {
     if ident.quote_style.is_some() { ident.value.clone() } else { ident.value.to_lowercase() }
 }
 
@@ -58,14 +58,14 @@ fn parts(name: &ObjectName) -> Vec<String> {
 }
 
 /// The catalog and namespace that `name` refers to, or the default ones.
-pub fn namespace(query: &Query, name: Option<&ObjectName>) -> Result<(String, Vec<String>)> {
+pub(crate) fn namespace(query: &Query, name: Option<&ObjectName>) -> Result<(String, Vec<String>)> {
     let parts = name.map(parts).unwrap_or_default();
     let found = query.service.lakehouse.namespace_name(&parts, &query.options.defaults);
     found.map_err(|error| located(error, name.map_or(Span::empty(), Spanned::span)))
 }
 
 /// The table that `name` refers to, and what its suffix selects.
-pub fn reference(query: &Query, name: &ObjectName) -> Result<Reference> {
+pub(crate) fn reference(query: &Query, name: &ObjectName) -> Result<Reference> {
     resolve(query, name, &query.options.defaults)
 }
 
@@ -99,7 +99,7 @@ fn resolve(query: &Query, name: &ObjectName, defaults: &NameDefaults) -> Result<
 }
 
 /// The table that a statement changes.
-pub fn target(query: &Query, name: &ObjectName) -> Result<TableName> {
+pub(crate) fn target(query: &Query, name: &ObjectName) -> Result<TableName> {
     let Reference { name, view, span, .. } = reference(query, name)?;
     if view != View::Current {
         let message = "a branch, tag or metadata table cannot be changed by this statement; name the table itself";
@@ -109,7 +109,10 @@ pub fn target(query: &Query, name: &ObjectName) -> Result<TableName> {
 }
 
 /// The table whose rows a statement changes, and the branch if `name` has one.
-pub fn branch_target(query: &Query, name: &ObjectName) -> Result<(TableName, Option<String>)> {
+pub(crate) fn branch_target(
+    query: &Query,
+    name: &ObjectName,
+) -> Result<(TableName, Option<String>)> {
     match reference(query, name)? {
         Reference { name, view: View::Named(branch), .. } => Ok((name, Some(branch))),
         _ => Ok((target(query, name)?, None)),
@@ -118,7 +121,7 @@ pub fn branch_target(query: &Query, name: &ObjectName) -> Result<(TableName, Opt
 
 /// The references in `node`, in the order of the text. Each gets its full name and its number.
 /// Also returns the number of the target, if `node` is a write.
-pub fn take_references(
+pub(crate) fn take_references(
     query: &Query,
     node: &mut impl VisitMut,
     constants: &Constants<'_>,
@@ -138,7 +141,7 @@ pub fn take_references(
 }
 
 /// The number that [`take_references`] left in place of a time travel clause.
-pub fn reference_number(version: &TableVersion) -> Option<usize> {
+pub(crate) fn reference_number(version: &TableVersion) -> Option<usize> {
     match version {
         TableVersion::VersionAsOf(Expr::Value(ValueWithSpan {
             value: Value::Number(digits, _),

@@ -47,11 +47,11 @@ use crate::sql::syntax::spelling::Spellings;
 use crate::sql::syntax::{invalid_at, located};
 
 /// The values of `$1`, `$2`..., or `None` if the statement is only described.
-pub type Parameters = Option<Arc<[ScalarValue]>>;
+pub(crate) type Parameters = Option<Arc<[ScalarValue]>>;
 
 /// The table that a write changes. The statement reads this version of it wherever it names the table.
 #[derive(Clone, Copy)]
-pub enum Changed<'a> {
+pub(crate) enum Changed<'a> {
     Nothing,
     Appended(&'a Arc<Table>, &'a Reads),
     /// The target of `DELETE`, `UPDATE` or `MERGE`, whose scan also yields each row's file, position and lineage.
@@ -86,7 +86,7 @@ impl Changed<'_> {
 }
 
 /// The planner of one statement.
-pub struct Planner {
+pub(crate) struct Planner {
     pub state: SessionState,
     /// A session that serves only for its functions and planning options.
     pub functions: &'static SessionState,
@@ -103,7 +103,7 @@ pub struct Planner {
 
 impl Planner {
     /// A planner that knows no table.
-    pub fn new(query: &Query, parameters: &Parameters) -> Self {
+    pub(crate) fn new(query: &Query, parameters: &Parameters) -> Self {
         static FUNCTIONS: OnceLock<SessionState> = OnceLock::new();
         let state = query.session();
         let functions = FUNCTIONS.get_or_init(|| {
@@ -129,7 +129,7 @@ impl Planner {
     }
 
     /// A planner for `node`, whose names it resolves in place. Each table is loaded once.
-    pub async fn with_tables(
+    pub(crate) async fn with_tables(
         query: &Arc<Query>,
         parameters: &Parameters,
         node: &mut (impl Visit + VisitMut + Send),
@@ -146,7 +146,7 @@ impl Planner {
     }
 
     /// The same for a statement or one of its views, which share their `sources`.
-    pub async fn with_sources(
+    pub(crate) async fn with_sources(
         query: &Arc<Query>,
         parameters: &Parameters,
         node: &mut (impl Visit + VisitMut + Send),
@@ -226,7 +226,7 @@ impl Planner {
     }
 
     /// Makes a `WITH` query known to all that is planned later. The final plan needs [`with_queries::Results::complete`].
-    pub fn define(&mut self, definition: ast::Cte) -> Result<()> {
+    pub(crate) fn define(&mut self, definition: ast::Cte) -> Result<()> {
         let name = definition.alias.name.value.clone();
         if self.definitions.iter().any(|(other, _)| *other == name) {
             return Err(ErrorKind::InvalidSql.error(format!("WITH defines {name} twice")));
@@ -237,7 +237,7 @@ impl Planner {
     }
 
     /// The snapshot that a view selects. Unless `is_bound`, a parameter stands for the current one.
-    pub fn version(&self, view: View, is_bound: bool) -> Result<Version> {
+    pub(crate) fn version(&self, view: View, is_bound: bool) -> Result<Version> {
         let (expr, is_time) = match view {
             View::Current | View::Metadata(_) | View::Listing(_) | View::Journal => {
                 return Ok(Version::Current);
@@ -272,7 +272,7 @@ impl Planner {
     }
 
     /// The value of an argument of a table function, unless it depends on rows.
-    pub fn constant(&self, expr: ast::Expr) -> Result<Option<ScalarValue>> {
+    pub(crate) fn constant(&self, expr: ast::Expr) -> Result<Option<ScalarValue>> {
         if is_column(&expr) || matches!(expr, ast::Expr::Subquery(_)) {
             return Ok(None);
         }
@@ -303,7 +303,7 @@ impl Planner {
         SqlToRel::new_with_options(self, options)
     }
 
-    pub fn query(&self, query: Box<ast::Query>) -> Result<LogicalPlan> {
+    pub(crate) fn query(&self, query: Box<ast::Query>) -> Result<LogicalPlan> {
         let plan = self
             .sql_to_rel()
             .sql_statement_to_plan(ast::Statement::Query(query))
@@ -315,7 +315,7 @@ impl Planner {
     }
 
     /// An expression on one row of `schema`.
-    pub fn expression(&self, expr: ast::Expr, schema: &DFSchema) -> Result<Expr> {
+    pub(crate) fn expression(&self, expr: ast::Expr, schema: &DFSchema) -> Result<Expr> {
         let span = expr.span();
         let planned = self.sql_to_rel().sql_to_expr(expr, schema, &mut PlannerContext::new());
         let planned = planned.map_err(|error| located(plan_error(error), span))?;
@@ -328,7 +328,7 @@ impl Planner {
     }
 
     /// The field that a column's definition declares.
-    pub fn field(&self, name: ast::Ident, data_type: ast::DataType) -> Result<Field> {
+    pub(crate) fn field(&self, name: ast::Ident, data_type: ast::DataType) -> Result<Field> {
         let span = name.span;
         let column = ast::ColumnDef { name, data_type, options: Vec::new() };
         let schema = self.sql_to_rel().build_schema(vec![column]);
@@ -428,7 +428,7 @@ impl ContextProvider for Planner {
     }
 }
 
-pub async fn plan_select(
+pub(crate) async fn plan_select(
     query: &Arc<Query>,
     mut select: Box<ast::Query>,
     parameters: &Parameters,

@@ -23,7 +23,7 @@ use crate::sql::syntax::spelling::Spellings;
 
 /// The tables of one statement.
 #[derive(Debug)]
-pub struct Relations {
+pub(crate) struct Relations {
     /// By the number of the reference.
     pub providers: Vec<(TableName, Arc<dyn TableProvider>)>,
     pub spellings: Spellings,

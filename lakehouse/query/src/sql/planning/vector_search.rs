@@ -32,7 +32,7 @@ struct Search {
 }
 
 /// Checks the arguments of a call.
-pub fn provider(
+pub(crate) fn provider(
     query: &Arc<Query>,
     scan: TableScan,
     call: &Call,

@@ -16,8 +16,8 @@ use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use futures::future::BoxFuture;
 use iceberg::spec::{PrimitiveType, Type};
 
-pub use self::columns::StoredColumns;
-pub use self::sources::Sources;
+pub(crate) use self::columns::StoredColumns;
+pub(crate) use self::sources::Sources;
 use super::planner::{Changed, Parameters, Planner};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{DIALECT, ViewDefinition};
@@ -36,7 +36,7 @@ use crate::write;
 const PLAN_NODES_MAX: usize = 10_000;
 
 /// The rows of one use of a view.
-pub fn provider<'a>(
+pub(crate) fn provider<'a>(
     query: &'a Arc<Query>,
     view: &'a ViewDefinition,
     changed: Changed<'a>,
@@ -88,7 +88,7 @@ pub fn provider<'a>(
 }
 
 /// Refuses a plan that its views have made too large to optimise.
-pub fn check_size(plan: &LogicalPlan) -> Result<()> {
+pub(crate) fn check_size(plan: &LogicalPlan) -> Result<()> {
     if count_nodes(plan, PLAN_NODES_MAX) > PLAN_NODES_MAX {
         return Err(ErrorKind::InvalidSql.error(format!(
             "with its views, the statement has more than {PLAN_NODES_MAX} steps; store a part with \
@@ -99,7 +99,7 @@ pub fn check_size(plan: &LogicalPlan) -> Result<()> {
 }
 
 /// The same text can mean something else in another dialect, as `7 / 2` and `list[1]` do.
-pub fn check_dialect(ViewDefinition { name, dialect, .. }: &ViewDefinition) -> Result<()> {
+pub(crate) fn check_dialect(ViewDefinition { name, dialect, .. }: &ViewDefinition) -> Result<()> {
     if dialect == DIALECT {
         return Ok(());
     }
@@ -109,7 +109,7 @@ pub fn check_dialect(ViewDefinition { name, dialect, .. }: &ViewDefinition) -> R
     )))
 }
 
-pub fn parse_query(text: &str) -> Result<Select> {
+pub(crate) fn parse_query(text: &str) -> Result<Select> {
     match whole(text, select)? {
         (select, 0) => Ok(select),
         _ => Err(ErrorKind::InvalidSql.error("a view cannot have parameters; write their values")),
@@ -117,7 +117,7 @@ pub fn parse_query(text: &str) -> Result<Select> {
 }
 
 /// The plan before its analysis, which the statement's own includes, and after it.
-pub async fn plan(
+pub(crate) async fn plan(
     query: &Arc<Query>,
     mut select: Select,
     changed: Changed<'_>,
@@ -170,7 +170,7 @@ fn was_unsigned(view: &ViewDefinition, stored: &Type, found: &Field) -> bool {
 }
 
 /// Without field IDs, comments and nullability.
-pub fn stored_type(kind: &Type) -> String {
+pub(crate) fn stored_type(kind: &Type) -> String {
     arrow_type(kind).map_or_else(|_| kind.to_string(), |known| type_name(&known))
 }
 

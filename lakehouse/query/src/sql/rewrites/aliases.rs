@@ -21,7 +21,7 @@ use crate::sql::syntax::spelling::HIDDEN;
 use crate::sql::syntax::walk;
 
 /// Whether a `SELECT` needs [`hide`].
-pub fn can_be_confused(select: &Select, order_by: Option<&OrderBy>) -> bool {
+pub(crate) fn can_be_confused(select: &Select, order_by: Option<&OrderBy>) -> bool {
     let has_clause = order_by.is_some()
         || select.having.is_some()
         || select.qualify.is_some()
@@ -33,7 +33,11 @@ pub fn can_be_confused(select: &Select, order_by: Option<&OrderBy>) -> bool {
 }
 
 /// Renames the aliases of a `SELECT` whose `FROM` has these columns. Its plan needs [`restore`].
-pub fn hide(select: &mut Select, order_by: &mut Option<OrderBy>, columns: &DFSchema) -> Result<()> {
+pub(crate) fn hide(
+    select: &mut Select,
+    order_by: &mut Option<OrderBy>,
+    columns: &DFSchema,
+) -> Result<()> {
     let (keys, windows) = (grouping_keys(select), std::mem::take(&mut select.named_window));
     let mut items = std::mem::take(&mut select.projection);
     let selection = select.selection.take();
@@ -146,7 +150,7 @@ impl Aliases {
 }
 
 /// Gives the columns that [`hide`] renamed their written names.
-pub fn restore(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn restore(plan: LogicalPlan) -> Result<LogicalPlan> {
     build::rename_some(plan, |it| it.name.strip_suffix(HIDDEN).map(Column::new_unqualified))
 }
 

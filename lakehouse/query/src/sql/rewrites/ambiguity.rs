@@ -12,11 +12,11 @@ use crate::sql::syntax::walk;
 
 /// The names that stand without a table in a subquery that has several tables.
 #[derive(Default)]
-pub struct BareNames(HashSet<String>);
+pub(crate) struct BareNames(HashSet<String>);
 
 impl BareNames {
     /// Notes the names in a `SELECT` that has an outer query.
-    pub fn add(&mut self, select: &mut Select, order_by: &mut Option<OrderBy>) {
+    pub(crate) fn add(&mut self, select: &mut Select, order_by: &mut Option<OrderBy>) {
         let is_joined = |table: &TableWithJoins| {
             !table.joins.is_empty()
                 || matches!(
@@ -34,7 +34,7 @@ impl BareNames {
     }
 
     /// Fails if an outer column has one of the names, and two inner columns have it too.
-    pub fn check(&self, plan: &LogicalPlan) -> Result<()> {
+    pub(crate) fn check(&self, plan: &LogicalPlan) -> Result<()> {
         if self.0.is_empty() {
             return Ok(());
         }

@@ -22,16 +22,16 @@ use crate::sql::syntax::function_calls::{call, take};
 use crate::sql::syntax::walk::{self, Step};
 
 /// `(value, number)`: the value. It only gives a grouping key another name.
-pub const NUMBERED: Kernel =
+pub(crate) const NUMBERED: Kernel =
     Kernel { name: "$key", returns: DataType::clone, compute: |args| Ok(Arc::clone(&args[0])) };
 
 /// The aggregate and window calls of one statement, by name.
 #[derive(Debug, Default)]
-pub struct Calls(Mutex<HashMap<String, Vec<Expr>>>);
+pub(crate) struct Calls(Mutex<HashMap<String, Vec<Expr>>>);
 
 impl Calls {
     /// Gives a part of `call` an alias, if another call has its name.
-    pub fn separate(&self, mut call: Expr) -> Expr {
+    pub(crate) fn separate(&self, mut call: Expr) -> Expr {
         let mut calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let namesakes = calls.entry(call.schema_name().to_string()).or_default();
         let number = namesakes.iter().position(|other| *other == call).unwrap_or(namesakes.len());
@@ -58,7 +58,7 @@ impl Calls {
 }
 
 /// Rewrites one `SELECT`, with the `ORDER BY` that belongs to it.
-pub fn separate(select: &mut Select, mut order_by: Option<&mut OrderBy>) {
+pub(crate) fn separate(select: &mut Select, mut order_by: Option<&mut OrderBy>) {
     if matches!(&select.group_by, GroupByExpr::All(modifiers) if modifiers.is_empty())
         && let Some(keys) = positions_of_keys(&select.projection)
     {
@@ -100,11 +100,11 @@ fn positions_of_keys(items: &[SelectItem]) -> Option<Vec<ast::Expr>> {
     Some(keys).filter(|keys| !keys.is_empty())
 }
 
-pub fn is_column(expr: &ast::Expr) -> bool {
+pub(crate) fn is_column(expr: &ast::Expr) -> bool {
     matches!(expr, ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_))
 }
 
-pub fn is_aggregate(name: &str) -> bool {
+pub(crate) fn is_aggregate(name: &str) -> bool {
     static NAMES: LazyLock<HashSet<String>> = LazyLock::new(|| {
         let mut names: HashSet<String> = AGGREGATES.map(str::to_owned).into_iter().collect();
         let picked = ordered_sets::AGGREGATES.into_iter();
@@ -153,7 +153,7 @@ fn colliding_keys(select: &Select, order_by: Option<&OrderBy>) -> Vec<ast::Expr>
 }
 
 /// The keys in one item of `GROUP BY`.
-pub fn members(item: &ast::Expr) -> Vec<&ast::Expr> {
+pub(crate) fn members(item: &ast::Expr) -> Vec<&ast::Expr> {
     match item {
         ast::Expr::Rollup(sets) | ast::Expr::Cube(sets) | ast::Expr::GroupingSets(sets) => {
             sets.iter().flatten().collect()
@@ -163,7 +163,7 @@ pub fn members(item: &ast::Expr) -> Vec<&ast::Expr> {
 }
 
 /// The select item that a grouping key names by its position or alias.
-pub fn selected<'a>(select: &'a Select, key: &ast::Expr) -> Option<&'a ast::Expr> {
+pub(crate) fn selected<'a>(select: &'a Select, key: &ast::Expr) -> Option<&'a ast::Expr> {
     let position = match key {
         ast::Expr::Identifier(name) => return aliased(select, name),
         ast::Expr::Value(value) => value.to_string().parse::<usize>().ok()?,
@@ -173,7 +173,7 @@ pub fn selected<'a>(select: &'a Select, key: &ast::Expr) -> Option<&'a ast::Expr
 }
 
 /// The text of `key` without what DataFusion leaves out of a name.
-pub fn name_of(key: &ast::Expr) -> String {
+pub(crate) fn name_of(key: &ast::Expr) -> String {
     let mut bare = key.clone();
     walk::edit_expressions(&mut bare, &mut |expr| match expr {
         ast::Expr::Cast { expr: inner, .. } | ast::Expr::Nested(inner) => {
@@ -187,7 +187,7 @@ pub fn name_of(key: &ast::Expr) -> String {
 
 /// A tree that is the same for all spellings of `expr`: without brackets, with one kind of cast, and with unquoted
 /// names in lower case.
-pub fn structure_of(expr: &ast::Expr) -> ast::Expr {
+pub(crate) fn structure_of(expr: &ast::Expr) -> ast::Expr {
     let mut plain = expr.clone();
     walk::edit(&mut plain, |step| match step {
         Step::LeaveExpr(expr) => match expr {

@@ -20,7 +20,7 @@ const LISTED_ITEMS_MAX: usize = 12;
 type Sets = Vec<Vec<Expr>>;
 
 /// Whether a key may be the position of a column of `*`, so that `selects` has to expand that first.
-pub fn needs_columns(select: &Select) -> bool {
+pub(crate) fn needs_columns(select: &Select) -> bool {
     let is_wildcard = |item: &SelectItem| {
         matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..))
     };
@@ -29,7 +29,7 @@ pub fn needs_columns(select: &Select) -> bool {
 }
 
 /// Rewrites one `SELECT`.
-pub fn restate(select: &mut Select) -> Result<()> {
+pub(crate) fn restate(select: &mut Select) -> Result<()> {
     let GroupByExpr::Expressions(keys, _) = &mut select.group_by else { return Ok(()) };
     if keys.is_empty() {
         // `HAVING` makes all rows one group, but DataFusion groups only for an aggregate.
@@ -116,7 +116,7 @@ fn list_nested(written: Sets) -> Result<Sets> {
 }
 
 /// Replaces a number with the select item at that position.
-pub fn resolve_position(key: &mut Expr, items: &[SelectItem]) -> Result<()> {
+pub(crate) fn resolve_position(key: &mut Expr, items: &[SelectItem]) -> Result<()> {
     let Expr::Value(ValueWithSpan { value: Value::Number(digits, _), .. }) = &*key else {
         return Ok(());
     };

@@ -23,14 +23,14 @@ enum Label {
 
 /// One label for each item of the outermost `SELECT`.
 #[derive(Clone, Default)]
-pub struct Labels {
+pub(crate) struct Labels {
     items: Vec<Label>,
     /// `UNION BY NAME` can add columns after the items.
     is_combined: bool,
 }
 
 impl Labels {
-    pub fn of(query: &Query) -> Self {
+    pub(crate) fn of(query: &Query) -> Self {
         let (mut body, mut is_combined) = (&*query.body, false);
         loop {
             body = match body {
@@ -51,7 +51,7 @@ impl Labels {
     }
 
     /// The planned columns under their labels. All are nullable, since optimisation can change that.
-    pub fn apply(&self, planned: &Schema) -> SchemaRef {
+    pub(crate) fn apply(&self, planned: &Schema) -> SchemaRef {
         let written =
             |it: &FieldRef| Field::clone(it).with_name(written_name(it.name())).with_nullable(true);
         let mut fields: Vec<Field> = planned.fields().iter().map(written).collect();
@@ -70,7 +70,7 @@ impl Labels {
     }
 
     /// The same rows under these labels.
-    pub fn rename(&self, rows: SendableRecordBatchStream) -> SendableRecordBatchStream {
+    pub(crate) fn rename(&self, rows: SendableRecordBatchStream) -> SendableRecordBatchStream {
         let schema = self.apply(&rows.schema());
         let renamed = Arc::clone(&schema);
         let rows = rows.map(move |batch| {

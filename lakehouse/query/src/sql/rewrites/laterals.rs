@@ -10,7 +10,7 @@ use crate::sql::syntax::tables;
 use crate::sql::syntax::walk::{self, Part};
 
 /// Whether `table` is or joins a lateral subquery or an `UNNEST`.
-pub fn are_in(table: &TableWithJoins) -> bool {
+pub(crate) fn are_in(table: &TableWithJoins) -> bool {
     tables::operands(table).any(|factor| match factor {
         TableFactor::NestedJoin { table_with_joins, .. } => are_in(table_with_joins),
         other => is_lateral(other),
@@ -23,7 +23,7 @@ fn is_lateral(table: &TableFactor) -> bool {
 
 /// Adds `LATERAL` to each subquery that names an earlier table. `select` must have no outer query, to which the name
 /// could belong instead.
-pub fn add_keywords(select: &mut Select) {
+pub(crate) fn add_keywords(select: &mut Select) {
     let mut earlier: Vec<String> = Vec::new();
     for factor in select.from.iter_mut().flat_map(tables::operands_mut) {
         if let TableFactor::Derived { lateral, subquery, .. } = factor
@@ -52,7 +52,7 @@ fn names_any(query: &Query, earlier: &[String]) -> bool {
 }
 
 /// Restates one item of `FROM`, but not the subqueries within it.
-pub fn restate(table: &mut TableWithJoins) {
+pub(crate) fn restate(table: &mut TableWithJoins) {
     use JoinOperator::{FullOuter, Right, RightOuter};
     restate_factor(&mut table.relation);
     for join in &mut table.joins {

@@ -16,7 +16,7 @@ use crate::sql::syntax::tables;
 use crate::sql::syntax::walk::{self, Part, Step};
 
 /// Rewrites a statement or a part of one.
-pub fn prepare(node: &mut impl VisitMut) -> Result<()> {
+pub(crate) fn prepare(node: &mut impl VisitMut) -> Result<()> {
     let mut levels = Levels::default();
     walk::try_edit(node, |step| levels.visit(step))
 }
@@ -51,7 +51,7 @@ fn text(text: String) -> Expr {
     Expr::value(Value::SingleQuotedString(text))
 }
 
-pub fn has_query(expr: &Expr) -> bool {
+pub(crate) fn has_query(expr: &Expr) -> bool {
     match expr {
         Expr::AnyOp { right, .. } | Expr::AllOp { right, .. } => has_query(right),
         _ => matches!(expr, Expr::Subquery(_) | Expr::InSubquery { .. } | Expr::Exists { .. }),

@@ -12,7 +12,7 @@ use crate::sql::syntax::tables;
 use crate::sql::syntax::walk::{self, Part, Step};
 
 /// The `t` of `t.*`.
-pub fn table_of(item: &SelectItem) -> Option<&String> {
+pub(crate) fn table_of(item: &SelectItem) -> Option<&String> {
     let SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(name), _) = item
     else {
         return None;
@@ -21,7 +21,7 @@ pub fn table_of(item: &SelectItem) -> Option<&String> {
 }
 
 /// Whether a `SELECT` in `node` has the wildcard of a table that is not its own.
-pub fn are_in(node: &impl Visit) -> bool {
+pub(crate) fn are_in(node: &impl Visit) -> bool {
     let mut is_found = false;
     walk::read(node, |part| {
         if let Part::Select(select) = part {
@@ -33,7 +33,7 @@ pub fn are_in(node: &impl Visit) -> bool {
 }
 
 /// Expands the wildcards in `node` that name a table of `outer`.
-pub fn expand(node: &mut impl VisitMut, outer: &LogicalPlan) -> Result<()> {
+pub(crate) fn expand(node: &mut impl VisitMut, outer: &LogicalPlan) -> Result<()> {
     Ok(walk::edit_with_inner_tables(node, |step, inner| {
         let Step::EnterSelect(select) = step else { return Ok(()) };
         let is_outer = |name: &String| {
@@ -54,7 +54,7 @@ pub fn expand(node: &mut impl VisitMut, outer: &LogicalPlan) -> Result<()> {
 }
 
 /// The same for the parts of `table` that can read the `earlier` tables of their `FROM`.
-pub fn expand_lateral(table: &mut TableWithJoins, earlier: &LogicalPlan) -> Result<()> {
+pub(crate) fn expand_lateral(table: &mut TableWithJoins, earlier: &LogicalPlan) -> Result<()> {
     for factor in tables::leaves_mut(table) {
         if let TableFactor::Derived { lateral: true, subquery, .. } = factor {
             expand(&mut **subquery, earlier)?;

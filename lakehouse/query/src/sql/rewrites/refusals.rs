@@ -24,7 +24,7 @@ fn refuse(node: &impl Spanned, clauses: &[(bool, &str)]) -> Result<()> {
     Err(unsupported_at(message, node.span()))
 }
 
-pub fn query(query: &Query) -> Result<()> {
+pub(crate) fn query(query: &Query) -> Result<()> {
     let fetch = query.fetch.as_ref();
     refuse(
         query,
@@ -53,7 +53,7 @@ pub fn query(query: &Query) -> Result<()> {
     Ok(())
 }
 
-pub fn select(select: &Select) -> Result<()> {
+pub(crate) fn select(select: &Select) -> Result<()> {
     let (GroupByExpr::All(modifiers) | GroupByExpr::Expressions(_, modifiers)) = &select.group_by;
     refuse(
         select,
@@ -69,7 +69,7 @@ pub fn select(select: &Select) -> Result<()> {
     )
 }
 
-pub fn table(table: &TableFactor) -> Result<()> {
+pub(crate) fn table(table: &TableFactor) -> Result<()> {
     const SAMPLE: &str = "TABLESAMPLE; use WHERE random() < fraction";
     const TYPED: &str = "a type in a table alias; use CAST";
     let is_typed = |alias: &Option<TableAlias>| {
@@ -134,7 +134,7 @@ pub fn table(table: &TableFactor) -> Result<()> {
     }
 }
 
-pub fn expression(expr: &Expr) -> Result<()> {
+pub(crate) fn expression(expr: &Expr) -> Result<()> {
     match expr {
         // Engines disagree on whether it is a power or an exclusive or.
         Expr::BinaryOp { op: BinaryOperator::BitwiseXor, .. } => {
@@ -157,7 +157,7 @@ pub fn expression(expr: &Expr) -> Result<()> {
 }
 
 /// DataFusion drops the clauses of aggregates from a call of a scalar function.
-pub fn aggregate_clauses(node: &impl Visit, state: &SessionState) -> Result<()> {
+pub(crate) fn aggregate_clauses(node: &impl Visit, state: &SessionState) -> Result<()> {
     walk::expressions(node, |expr| {
         let Expr::Function(call) = expr else { return Ok(()) };
         let has_clause = call.filter.is_some()
@@ -179,7 +179,7 @@ pub fn aggregate_clauses(node: &impl Visit, state: &SessionState) -> Result<()> 
     })
 }
 
-pub fn statement(statement: &Statement) -> Result<()> {
+pub(crate) fn statement(statement: &Statement) -> Result<()> {
     const RETURNING: &str = "RETURNING or OUTPUT";
     const LIMIT: &str = "ORDER BY or LIMIT in a write; use a subquery in WHERE";
     let clauses: &[(bool, &str)] = match statement {

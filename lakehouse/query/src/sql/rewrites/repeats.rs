@@ -7,7 +7,7 @@ use super::outer_columns::has_query;
 use crate::sql::syntax::walk;
 
 /// Rewrites one `SELECT`, with the `ORDER BY` that belongs to it.
-pub fn copy_keys(select: &mut Select, order_by: Option<&mut OrderBy>) {
+pub(crate) fn copy_keys(select: &mut Select, order_by: Option<&mut OrderBy>) {
     let mut keys = Vec::new();
     let mut collect = |expr: &mut Expr| keys.extend(has_query(expr).then(|| expr.clone()));
     walk::edit_outside(&mut select.group_by, &|_| false, &mut collect);

@@ -14,7 +14,7 @@ use crate::sql::syntax::function_calls::{arguments, arguments_mut, call, take, u
 use crate::sql::syntax::{invalid_at, unsupported_at, walk};
 
 /// The aggregates that are restated.
-pub const AGGREGATES: [&str; 5] = ["count_if", "max_by", "min_by", "arg_max", "arg_min"];
+pub(crate) const AGGREGATES: [&str; 5] = ["count_if", "max_by", "min_by", "arg_max", "arg_min"];
 
 /// Other engines' names for DataFusion's functions and ours.
 const SYNONYMS: [(&str, &str); 19] = [
@@ -40,24 +40,24 @@ const SYNONYMS: [(&str, &str); 19] = [
 ];
 
 /// DataFusion's name for a function that it has under another one.
-pub fn synonym(name: &str) -> Option<&'static str> {
+pub(crate) fn synonym(name: &str) -> Option<&'static str> {
     SYNONYMS.into_iter().find_map(|(other, own)| (other == name).then_some(own))
 }
 
-pub fn number(value: usize) -> Expr {
+pub(crate) fn number(value: usize) -> Expr {
     Expr::value(Value::Number(value.to_string(), false))
 }
 
-pub fn cast(value: Expr, data_type: DataType) -> Expr {
+pub(crate) fn cast(value: Expr, data_type: DataType) -> Expr {
     Expr::Cast { kind: CastKind::Cast, expr: Box::new(value), data_type, format: None }
 }
 
-pub fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
+pub(crate) fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
     Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }
 }
 
 /// Restates one expression, but not its operands.
-pub fn expression(expr: &mut Expr) -> Result<()> {
+pub(crate) fn expression(expr: &mut Expr) -> Result<()> {
     match expr {
         Expr::Function(function) => {
             let name = function.name.to_string().to_lowercase();
@@ -232,7 +232,7 @@ fn aggregate(name: &str, function: &mut Function) -> Result<()> {
     Ok(())
 }
 
-pub fn unnest(
+pub(crate) fn unnest(
     array_exprs: Vec<Expr>,
     alias: Option<TableAlias>,
     with_ordinality: bool,
@@ -242,7 +242,7 @@ pub fn unnest(
 }
 
 /// Restates the forms of `UNNEST` in `FROM`.
-pub fn table(table: &mut TableFactor) {
+pub(crate) fn table(table: &mut TableFactor) {
     // `UNNEST` is always lateral, but after that keyword it is parsed as any other function.
     if let TableFactor::Function { name, args, alias, with_ordinality, .. } = table
         && name.to_string().eq_ignore_ascii_case("unnest")

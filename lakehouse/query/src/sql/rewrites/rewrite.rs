@@ -24,29 +24,29 @@ use crate::sql::syntax::tokens::STRING_MARK;
 use crate::sql::syntax::walk::{self, Step};
 
 /// The function that stands for a parameter, until planning replaces it with the value.
-pub const PARAMETER: &str = "$parameter";
+pub(crate) const PARAMETER: &str = "$parameter";
 
 /// A query, with the names that its columns get in the result.
 #[derive(Clone)]
-pub struct Select {
+pub(crate) struct Select {
     pub query: Box<Query>,
     pub labels: Labels,
 }
 
 impl Select {
-    pub fn new(mut query: Box<Query>) -> Result<Self> {
+    pub(crate) fn new(mut query: Box<Query>) -> Result<Self> {
         let labels = Labels::of(&query);
         apply(&mut query)?;
         Ok(Self { query, labels })
     }
 }
 
-pub fn select(parser: &mut Parser) -> Parsed<Select> {
+pub(crate) fn select(parser: &mut Parser) -> Parsed<Select> {
     Ok(Select::new(parser.parse_query()?)?)
 }
 
 /// Checks and rewrites a statement or a part of one.
-pub fn apply(node: &mut impl VisitMut) -> Result<()> {
+pub(crate) fn apply(node: &mut impl VisitMut) -> Result<()> {
     outer_columns::prepare(node)?;
     walk::try_edit(node, visit)
 }

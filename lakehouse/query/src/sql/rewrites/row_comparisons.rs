@@ -20,7 +20,7 @@ const LISTED_ROWS_MAX: usize = 32;
 const TERMS_MAX: usize = 1 << 20;
 
 /// Expands one expression, but not its operands. `terms` counts those in the expansions of a statement.
-pub fn expand(expr: &mut Expr, terms: &mut usize) -> Result<()> {
+pub(crate) fn expand(expr: &mut Expr, terms: &mut usize) -> Result<()> {
     let Some(expanded) = expansion(expr) else { return Ok(()) };
     *expr = Expr::Nested(Box::new(expanded));
     walk::expressions(&*expr, |_| {

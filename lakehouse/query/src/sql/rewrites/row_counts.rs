@@ -9,7 +9,7 @@ use datafusion::sql::sqlparser::ast::{
 use crate::sql::syntax::{tables, walk};
 
 /// Rewrites one `SELECT`, with the `ORDER BY` that belongs to it.
-pub fn restate(select: &mut Select, order_by: Option<&mut OrderBy>) {
+pub(crate) fn restate(select: &mut Select, order_by: Option<&mut OrderBy>) {
     let tables: Vec<String> = select.from.iter().flat_map(in_every_row).collect();
     walk::edit_clauses(select, order_by, &mut |expr| {
         if let Expr::Function(call) = expr

@@ -17,7 +17,7 @@ use super::{restate, using};
 const REPEAT: &str = "$repeat:";
 
 /// A planned name without the suffix of a repeat.
-pub fn written_name(planned: &str) -> &str {
+pub(crate) fn written_name(planned: &str) -> &str {
     planned.split_once(REPEAT).map_or(planned, |(name, _)| name)
 }
 
@@ -30,12 +30,12 @@ fn parts(name: &ObjectName) -> Vec<Ident> {
 }
 
 /// Whether the name of the column's table ends with `table`.
-pub fn belongs_to(column: &Column, table: &[Ident]) -> bool {
+pub(crate) fn belongs_to(column: &Column, table: &[Ident]) -> bool {
     table_of(column).ends_with(&table.iter().map(|part| part.value.clone()).collect::<Vec<_>>())
 }
 
 /// Replaces each wildcard with the columns of `from` that it stands for.
-pub fn expand(items: Vec<SelectItem>, from: &LogicalPlan) -> Result<Vec<SelectItem>> {
+pub(crate) fn expand(items: Vec<SelectItem>, from: &LogicalPlan) -> Result<Vec<SelectItem>> {
     let mut expanded = Vec::new();
     for item in items {
         match item {
@@ -119,7 +119,7 @@ fn item_for(column: &Column) -> SelectItem {
 }
 
 /// The expression of an item that is not a wildcard.
-pub fn value_of(item: &SelectItem) -> Option<&Expr> {
+pub(crate) fn value_of(item: &SelectItem) -> Option<&Expr> {
     match item {
         SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
         _ => None,
@@ -127,7 +127,7 @@ pub fn value_of(item: &SelectItem) -> Option<&Expr> {
 }
 
 /// The value and the name of an item that has one.
-pub fn name_of(item: &SelectItem) -> Option<(&Expr, &Ident)> {
+pub(crate) fn name_of(item: &SelectItem) -> Option<(&Expr, &Ident)> {
     match item {
         SelectItem::ExprWithAlias { expr, alias: name }
         | SelectItem::UnnamedExpr(expr @ Expr::Identifier(name)) => Some((expr, name)),
@@ -157,7 +157,7 @@ fn differ_in_table(left: &Expr, right: &Expr) -> bool {
 }
 
 /// Renames each item whose name clashes with an earlier one. A sort key that names an item becomes its position.
-pub fn separate(items: &mut [SelectItem], order_by: Option<&mut OrderBy>) -> Result<()> {
+pub(crate) fn separate(items: &mut [SelectItem], order_by: Option<&mut OrderBy>) -> Result<()> {
     // A wildcard may have brought the repeats of a subquery.
     let taken = items
         .iter()

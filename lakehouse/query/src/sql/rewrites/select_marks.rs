@@ -15,7 +15,7 @@ use crate::error::Result;
 use crate::sql::syntax::walk::{self, Step};
 
 /// Rewrites a statement whose names have been resolved.
-pub fn apply(node: &mut impl VisitMut) -> Result<BareNames> {
+pub(crate) fn apply(node: &mut impl VisitMut) -> Result<BareNames> {
     let mut marker = Marker::default();
     walk::try_edit(node, |step| marker.visit(step))?;
     Ok(marker.bare_names)

@@ -19,15 +19,15 @@ use crate::sql::syntax::grammar::template;
 use crate::sql::syntax::tables;
 
 /// The alias of a `SELECT` that is planned here.
-pub const MARK: &str = "$select";
+pub(crate) const MARK: &str = "$select";
 
 /// The alias of a `SELECT` of which only `FROM` is wanted.
-pub const TABLES: &str = "$from";
+pub(crate) const TABLES: &str = "$from";
 /// Starts the alias of a part that has been planned.
 const PLANNED: &str = "$planned";
 
 /// `SELECT items FROM from`.
-pub fn select(items: Vec<SelectItem>, from: Vec<TableWithJoins>) -> Query {
+pub(crate) fn select(items: Vec<SelectItem>, from: Vec<TableWithJoins>) -> Query {
     static TEMPLATE: LazyLock<Query> = LazyLock::new(|| *template("SELECT 1"));
     let mut query = TEMPLATE.clone();
     if let SetExpr::Select(select) = &mut *query.body {
@@ -37,22 +37,22 @@ pub fn select(items: Vec<SelectItem>, from: Vec<TableWithJoins>) -> Query {
 }
 
 /// `SELECT 1 FROM from`.
-pub fn select_one(from: Vec<TableWithJoins>) -> Query {
+pub(crate) fn select_one(from: Vec<TableWithJoins>) -> Query {
     select(vec![SelectItem::UnnamedExpr(restate::number(1))], from)
 }
 
 /// A query that has only a body.
-pub fn query_of(body: SetExpr) -> Query {
+pub(crate) fn query_of(body: SetExpr) -> Query {
     Query { body: Box::new(body), ..select_one(Vec::new()) }
 }
 
 /// `(query) AS mark`. The alias has a quote that no statement can give it.
-pub fn subquery(query: Query, mark: Option<&str>) -> TableFactor {
+pub(crate) fn subquery(query: Query, mark: Option<&str>) -> TableFactor {
     derived(query, mark.map(|mark| Ident::with_quote('[', mark)), false)
 }
 
 /// `[LATERAL] (query) [AS name]`.
-pub fn derived(query: Query, name: Option<Ident>, lateral: bool) -> TableFactor {
+pub(crate) fn derived(query: Query, name: Option<Ident>, lateral: bool) -> TableFactor {
     TableFactor::Derived {
         lateral,
         subquery: Box::new(query),
@@ -61,37 +61,37 @@ pub fn derived(query: Query, name: Option<Ident>, lateral: bool) -> TableFactor 
     }
 }
 
-pub fn alias(name: Ident) -> TableAlias {
+pub(crate) fn alias(name: Ident) -> TableAlias {
     TableAlias { explicit: true, name, columns: Vec::new(), at: None }
 }
 
 /// The mark that [`subquery`] left in an alias.
-pub fn mark_of(alias: &TableAlias) -> Option<&str> {
+pub(crate) fn mark_of(alias: &TableAlias) -> Option<&str> {
     (alias.name.quote_style == Some('[')).then_some(alias.name.value.as_str())
 }
 
-pub fn alone(relation: TableFactor) -> TableWithJoins {
+pub(crate) fn alone(relation: TableFactor) -> TableWithJoins {
     TableWithJoins { relation, joins: Vec::new() }
 }
 
 /// The tables of a write as one, which has their own keys of `USING` as hidden columns.
-pub fn with_own_keys(from: Vec<TableWithJoins>) -> Vec<TableWithJoins> {
+pub(crate) fn with_own_keys(from: Vec<TableWithJoins>) -> Vec<TableWithJoins> {
     vec![alone(subquery(select_one(from), Some(TABLES)))]
 }
 
 /// Turns `query` into `SELECT * FROM (query) AS mark`.
-pub fn wrap(query: &mut Query, mark: &str) {
+pub(crate) fn wrap(query: &mut Query, mark: &str) {
     let inner = std::mem::replace(query, select_one(Vec::new()));
     *query = select_all(subquery(inner, Some(mark)));
 }
 
 /// `SELECT * FROM table`.
-pub fn select_all(table: TableFactor) -> Query {
+pub(crate) fn select_all(table: TableFactor) -> Query {
     select(vec![SelectItem::Wildcard(Default::default())], vec![alone(table)])
 }
 
 /// `SELECT * FROM name`.
-pub fn select_table(name: ObjectName) -> Query {
+pub(crate) fn select_table(name: ObjectName) -> Query {
     let mut query = *template("SELECT * FROM t");
     if let SetExpr::Select(select) = &mut *query.body
         && let TableFactor::Table { name: own, .. } = &mut select.from[0].relation
@@ -103,7 +103,7 @@ pub fn select_table(name: ObjectName) -> Query {
 
 /// The parts of one statement that have been planned. Planning them again would double the time at each level of nesting.
 #[derive(Debug, Default)]
-pub struct Parts(Mutex<Vec<LogicalPlan>>);
+pub(crate) struct Parts(Mutex<Vec<LogicalPlan>>);
 
 impl Parts {
     fn add(&self, plan: LogicalPlan) -> TableFactor {
@@ -113,13 +113,13 @@ impl Parts {
     }
 
     /// The plan that a mark stands for, if any.
-    pub fn get(&self, mark: &str) -> Option<LogicalPlan> {
+    pub(crate) fn get(&self, mark: &str) -> Option<LogicalPlan> {
         let number: usize = mark.strip_prefix(PLANNED)?.parse().ok()?;
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(number).cloned()
     }
 
     /// Plans a query that has the mark [`MARK`] or [`TABLES`].
-    pub fn plan(
+    pub(crate) fn plan(
         &self,
         mut query: Query,
         mark: &str,

@@ -12,7 +12,7 @@ use super::restate::cast;
 use super::selects;
 
 /// Casts the lists of an `UNNEST` that has one column for each.
-pub fn cast_lists(table: &mut TableFactor) {
+pub(crate) fn cast_lists(table: &mut TableFactor) {
     if let TableFactor::UNNEST { array_exprs, alias: Some(alias), .. } = table
         && array_exprs.len() == alias.columns.len()
     {
@@ -26,7 +26,7 @@ pub fn cast_lists(table: &mut TableFactor) {
 }
 
 /// Removes the types from the alias of `table`, if it has any, and returns the alias as it was.
-pub fn take_types(table: &mut TableFactor) -> Option<TableAlias> {
+pub(crate) fn take_types(table: &mut TableFactor) -> Option<TableAlias> {
     let (TableFactor::Function { alias: Some(alias), .. }
     | TableFactor::NestedJoin { alias: Some(alias), .. }
     | TableFactor::UNNEST { alias: Some(alias), .. }) = table
@@ -41,7 +41,7 @@ pub fn take_types(table: &mut TableFactor) -> Option<TableAlias> {
 }
 
 /// Plans `table` with casts to the types that [`take_types`] removed.
-pub fn plan(
+pub(crate) fn plan(
     table: TableFactor,
     alias: &TableAlias,
     context: &mut dyn RelationPlannerContext,
@@ -57,7 +57,7 @@ pub fn plan(
 }
 
 /// Casts the columns of the definitions in a `WITH`.
-pub fn cast_definitions(with: &mut With) {
+pub(crate) fn cast_definitions(with: &mut With) {
     for cte in &mut with.cte_tables {
         if cte.alias.columns.iter().all(|column| column.data_type.is_none()) {
             continue;

@@ -11,7 +11,7 @@ use crate::sql::syntax::function_calls::call;
 use crate::sql::syntax::walk;
 
 /// Restates the paths that DataFusion would not find.
-pub fn resolve(arguments: &mut Vec<Expr>, context: &mut dyn RelationPlannerContext) {
+pub(crate) fn resolve(arguments: &mut Vec<Expr>, context: &mut dyn RelationPlannerContext) {
     // These have names of their own.
     if walk::any(&*arguments, |expr| matches!(expr, Expr::Lambda(_)) || has_query(expr)) {
         return;

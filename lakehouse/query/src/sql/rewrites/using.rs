@@ -43,12 +43,12 @@ fn merges(join: &Join) -> bool {
 }
 
 /// Whether `from` has a join with `USING` or `NATURAL`.
-pub fn has_merges(from: &[TableWithJoins]) -> bool {
+pub(crate) fn has_merges(from: &[TableWithJoins]) -> bool {
     from.iter().flat_map(tables::joins).any(merges)
 }
 
 /// Whether each table's own key equals the merged one.
-pub fn are_inner(from: &[TableWithJoins]) -> bool {
+pub(crate) fn are_inner(from: &[TableWithJoins]) -> bool {
     from.iter().flat_map(tables::joins).all(|join| {
         !merges(join)
             || matches!(join.join_operator, JoinOperator::Join(_) | JoinOperator::Inner(_))
@@ -56,7 +56,7 @@ pub fn are_inner(from: &[TableWithJoins]) -> bool {
 }
 
 /// Lets `SELECT b.id ... GROUP BY id` group by the hidden key too. The joins must be inner ones.
-pub fn group_own_keys(select: &mut Select) {
+pub(crate) fn group_own_keys(select: &mut Select) {
     let GroupByExpr::Expressions(keys, _) = &mut select.group_by else { return };
     for (expr, name) in select.projection.iter().filter_map(name_of) {
         let is_merged =
@@ -69,7 +69,7 @@ pub fn group_own_keys(select: &mut Select) {
 
 /// Gives an alias to the subqueries in merging joins, whose keys could otherwise not be told apart. DataFusion lets a
 /// query name the tables within a subquery that has no alias, so one that is used in that way stays as it is.
-pub fn name_subqueries(select: &mut Select, order_by: &Option<OrderBy>) {
+pub(crate) fn name_subqueries(select: &mut Select, order_by: &Option<OrderBy>) {
     if !has_merges(&select.from) {
         return;
     }
@@ -99,7 +99,7 @@ pub fn name_subqueries(select: &mut Select, order_by: &Option<OrderBy>) {
 }
 
 /// Refuses a join without a condition.
-pub fn check_conditions(select: &Select) -> Result<()> {
+pub(crate) fn check_conditions(select: &Select) -> Result<()> {
     let mut joins = select.from.iter().flat_map(tables::joins);
     if let Some(join) = joins.find(|join| constraint(join) == Some(&JoinConstraint::None)) {
         return Err(invalid_at(
@@ -111,7 +111,7 @@ pub fn check_conditions(select: &Select) -> Result<()> {
 }
 
 /// Puts each merging join into brackets with all that precedes it, and sets its otherwise unused flag `global`.
-pub fn mark(table: &mut TableWithJoins) {
+pub(crate) fn mark(table: &mut TableWithJoins) {
     mark_nested(&mut table.relation);
     for mut join in std::mem::take(&mut table.joins) {
         mark_nested(&mut join.relation);
@@ -126,14 +126,14 @@ pub fn mark(table: &mut TableWithJoins) {
 }
 
 /// [`mark`] for joins in brackets.
-pub fn mark_nested(factor: &mut TableFactor) {
+pub(crate) fn mark_nested(factor: &mut TableFactor) {
     if let TableFactor::NestedJoin { table_with_joins, .. } = factor {
         mark(table_with_joins);
     }
 }
 
 /// Whether `factor` is a marked join. The mark is removed.
-pub fn take_mark(factor: &mut TableFactor) -> bool {
+pub(crate) fn take_mark(factor: &mut TableFactor) -> bool {
     let TableFactor::NestedJoin { table_with_joins, alias: None } = factor else { return false };
     table_with_joins
         .joins
@@ -143,7 +143,7 @@ pub fn take_mark(factor: &mut TableFactor) -> bool {
 
 /// The plan of a marked join with one column for each pair of keys, in the place of the left one.
 /// With `keeps_own`, a key that is replaced or moved leaves a hidden column in its place.
-pub fn merge_keys(plan: LogicalPlan, keeps_own: bool) -> PlanResult<LogicalPlan> {
+pub(crate) fn merge_keys(plan: LogicalPlan, keeps_own: bool) -> PlanResult<LogicalPlan> {
     let mut join = match plan {
         LogicalPlan::Join(join) if join.filter.is_none() => join,
         _ => return not_impl_err!("USING is not supported for columns of this type; join with ON"),
@@ -184,12 +184,12 @@ fn written(column: &Column) -> Column {
 }
 
 /// The written name of a hidden column. Any other name is returned as it is.
-pub fn key_name(name: &str) -> &str {
+pub(crate) fn key_name(name: &str) -> &str {
     name.split_once(OWN).map_or(name, |(key, _)| key)
 }
 
 /// The columns of `from`, with each table's own keys in their original places.
-pub fn own_columns(from: &DFSchema) -> Vec<Column> {
+pub(crate) fn own_columns(from: &DFSchema) -> Vec<Column> {
     let mut columns = from.columns();
     columns.retain(|column| hidden(column).is_none_or(|own| !from.has_column(&own)));
     let visible =
@@ -198,12 +198,12 @@ pub fn own_columns(from: &DFSchema) -> Vec<Column> {
 }
 
 /// Gives the hidden columns that a query has selected their written names.
-pub fn restore_names(plan: LogicalPlan) -> PlanResult<LogicalPlan> {
+pub(crate) fn restore_names(plan: LogicalPlan) -> PlanResult<LogicalPlan> {
     build::rename_some(plan, |own| Some(written(own)).filter(|it| hidden(it).as_ref() == Some(own)))
 }
 
 /// Points the references in `node` to the keys that `from` has only as hidden columns.
-pub fn rename_own_keys(node: &mut impl VisitMut, from: &DFSchema) {
+pub(crate) fn rename_own_keys(node: &mut impl VisitMut, from: &DFSchema) {
     let mut keys = from.columns();
     keys.retain(|column| column.name.contains(OWN) && !from.has_column(&written(column)));
     if keys.is_empty() {

@@ -17,18 +17,18 @@ use crate::sql::syntax::{function_calls, walk};
 use crate::text::uuids::UUID;
 
 /// The function around an operand that must be text, where DataFusion has no hook that shows the operand's type.
-pub const TEXT: &str = "$text";
+pub(crate) const TEXT: &str = "$text";
 
 /// The planner for one statement.
 #[derive(Debug)]
-pub struct UuidTexts {
+pub(crate) struct UuidTexts {
     /// For each name of the fields of 16 bytes that the statement can read, whether they are all UUIDs.
     pub names: HashMap<String, bool>,
 }
 
 impl UuidTexts {
     /// Puts [`TEXT`] around the operands in `node` that need it.
-    pub fn mark(&self, node: &mut impl VisitMut) {
+    pub(crate) fn mark(&self, node: &mut impl VisitMut) {
         if self.names.is_empty() {
             return;
         }

@@ -32,7 +32,7 @@ const OWNER: &str = "$with";
 const POSITION: &str = "$row_in_order";
 
 /// Marks each `WITH` in a statement whose names have been resolved.
-pub fn apply(node: &mut impl VisitMut) -> Result<()> {
+pub(crate) fn apply(node: &mut impl VisitMut) -> Result<()> {
     walk::try_edit(
         node,
         |step| if let Step::LeaveQuery(query) = step { mark(query) } else { Ok(()) },
@@ -73,7 +73,7 @@ fn reads_itself(cte: &Cte) -> bool {
 }
 
 /// `WITH [RECURSIVE] definition SELECT * FROM its_name`.
-pub fn reader(definition: Cte, recursive: bool) -> Query {
+pub(crate) fn reader(definition: Cte, recursive: bool) -> Query {
     let rows = selects::select_table(ObjectName::from(definition.alias.name.clone()));
     let with = With { with_token: AttachedToken::empty(), recursive, cte_tables: vec![definition] };
     Query { with: Some(with), ..rows }
@@ -106,7 +106,7 @@ fn column_names(side: &SetExpr) -> Option<Vec<&String>> {
 
 /// The stand-ins for the definitions whose readers are being planned.
 #[derive(Debug, Default)]
-pub struct Results(Mutex<Vec<Materialized>>);
+pub(crate) struct Results(Mutex<Vec<Materialized>>);
 
 impl Results {
     fn pending(&self) -> MutexGuard<'_, Vec<Materialized>> {
@@ -114,7 +114,7 @@ impl Results {
     }
 
     /// Plans a query that has one of this module's marks.
-    pub fn plan(
+    pub(crate) fn plan(
         &self,
         query: Query,
         mark: &str,
@@ -135,7 +135,11 @@ impl Results {
     }
 
     /// Replaces the stand-ins in `plan`, except the first `outer_count`. A definition can read only earlier ones.
-    pub fn complete(&self, mut plan: LogicalPlan, outer_count: usize) -> PlanResult<LogicalPlan> {
+    pub(crate) fn complete(
+        &self,
+        mut plan: LogicalPlan,
+        outer_count: usize,
+    ) -> PlanResult<LogicalPlan> {
         let own = self.pending().split_off(outer_count);
         for Materialized { id, name, body } in own.into_iter().rev() {
             let runs = materialized::count_scans(&plan, id);

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use datafusion::sql::sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 
-pub use self::grammar::{parse_alter, parse_comment};
-pub use self::history::parse_call;
+pub(crate) use self::grammar::{parse_alter, parse_comment};
+pub(crate) use self::history::parse_call;
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, Freshness, TableName};
 use crate::service::Query;
@@ -19,7 +19,7 @@ use crate::sql::syntax::grammar::Parsed;
 use crate::write::{self, Alteration};
 
 /// A statement that changes one table.
-pub struct AlterTable {
+pub(crate) struct AlterTable {
     table: ObjectName,
     if_exists: bool,
     action: Action,

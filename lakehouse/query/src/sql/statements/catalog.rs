@@ -20,7 +20,7 @@ use crate::type_names::type_name;
 use crate::write;
 
 /// The columns of a listing.
-pub fn columns(show: &Show) -> SchemaRef {
+pub(crate) fn columns(show: &Show) -> SchemaRef {
     let names: &[&str] = match show {
         Show::Catalogs => &["catalog"],
         Show::Schemas(_) => &["catalog", "schema"],

@@ -31,7 +31,7 @@ const SOURCE_COLUMN: &str = "$source";
 const CLAUSE_COLUMN: &str = "$clause";
 
 /// The name of the table that `statement` changes.
-pub fn target(statement: &Statement) -> Result<&ObjectName> {
+pub(crate) fn target(statement: &Statement) -> Result<&ObjectName> {
     let alone = |table: &'_ TableWithJoins| table.joins.is_empty();
     let table = match statement {
         Statement::Delete(Delete {
@@ -53,7 +53,7 @@ pub fn target(statement: &Statement) -> Result<&ObjectName> {
 }
 
 /// The query for a statement that [`target`] accepted.
-pub fn plan(planner: &Planner, table: &Table, statement: Statement) -> Result<LogicalPlan> {
+pub(crate) fn plan(planner: &Planner, table: &Table, statement: Statement) -> Result<LogicalPlan> {
     let lineage = lineage_fields(table);
     let change = Change { planner, columns: Columns::of(table)?, lineage };
     match statement {

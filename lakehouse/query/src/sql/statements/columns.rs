@@ -37,7 +37,7 @@ const TABLE_CONSTRAINTS: usize = 5;
 const FIXED_BYTES_MAX: u64 = 1 << 20;
 
 /// A column, a member of a struct, or a part of a list or map.
-pub struct Column {
+pub(crate) struct Column {
     pub name: Ident,
     kind: Kind,
     is_required: bool,
@@ -61,7 +61,7 @@ impl Column {
     }
 
     /// The Iceberg field, whose IDs have no meaning yet.
-    pub fn field(&self, planner: &Planner) -> Result<NestedField> {
+    pub(crate) fn field(&self, planner: &Planner) -> Result<NestedField> {
         let inner = |column: &Column| column.field(planner).map(Arc::new);
         let field_type = match &self.kind {
             Kind::Sql(data_type) => {
@@ -84,14 +84,14 @@ impl Column {
 }
 
 /// Parses what follows `DEFAULT`, up to a `NOT NULL`.
-pub fn parse_default(parser: &mut Parser) -> Parsed<Box<ast::Expr>> {
+pub(crate) fn parse_default(parser: &mut Parser) -> Parsed<Box<ast::Expr>> {
     let mut value = parser.parse_subexpr(Sql.prec_value(Precedence::Is))?;
     rewrite::apply(&mut value)?;
     Ok(Box::new(value))
 }
 
 /// The value of a default. Iceberg stores no expression, so `now()` would be the same time for ever.
-pub fn default_value(planner: &Planner, default: &ast::Expr) -> Result<ScalarValue> {
+pub(crate) fn default_value(planner: &Planner, default: &ast::Expr) -> Result<ScalarValue> {
     let is_immutable =
         repeatable::is_immutable(&planner.expression(default.clone(), &DFSchema::empty())?)?;
     planner.constant(default.clone())?.filter(|_| is_immutable).ok_or_else(|| {
@@ -102,14 +102,14 @@ pub fn default_value(planner: &Planner, default: &ast::Expr) -> Result<ScalarVal
 }
 
 /// Parses `name type [NOT NULL | NULL] [DEFAULT constant] [COMMENT 'text']`.
-pub fn parse_column(parser: &mut Parser) -> Parsed<Column> {
+pub(crate) fn parse_column(parser: &mut Parser) -> Parsed<Column> {
     refuse_constraint(parser, &CONSTRAINTS[..TABLE_CONSTRAINTS])?;
     let name = parser.parse_identifier()?;
     parse_definition(parser, name)
 }
 
 /// Parses what follows the name of a column.
-pub fn parse_definition(parser: &mut Parser, name: Ident) -> Parsed<Column> {
+pub(crate) fn parse_definition(parser: &mut Parser, name: Ident) -> Parsed<Column> {
     let mut types = Types { parser, depth: 0, is_closed_twice: false };
     let column = types.member(name)?;
     types.finish()?;
@@ -118,7 +118,7 @@ pub fn parse_definition(parser: &mut Parser, name: Ident) -> Parsed<Column> {
 }
 
 /// Parses a type alone, for the column with this name.
-pub fn parse_type(parser: &mut Parser, name: Ident) -> Parsed<Column> {
+pub(crate) fn parse_type(parser: &mut Parser, name: Ident) -> Parsed<Column> {
     let mut types = Types { parser, depth: 0, is_closed_twice: false };
     let kind = types.kind()?;
     types.finish()?;

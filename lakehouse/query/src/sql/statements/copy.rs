@@ -29,7 +29,7 @@ use crate::write::export::{Format, export};
 const COMPRESSED_EXTENSIONS: [&str; 5] = ["gz", "zst", "bz2", "xz", "zip"];
 
 /// The statement.
-pub struct CopyTo {
+pub(crate) struct CopyTo {
     pub select: Select,
     location: Expr,
     span: Span,
@@ -38,7 +38,7 @@ pub struct CopyTo {
 }
 
 /// Parses `table [(columns)] | (query)`, and `TO location [[WITH] (FORMAT name, HEADER [boolean])]`.
-pub fn parse(parser: &mut Parser) -> Parsed<CopyTo> {
+pub(crate) fn parse(parser: &mut Parser) -> Parsed<CopyTo> {
     let select = source(parser)?;
     if is_word(parser.peek_token_ref(), "FROM") {
         let message = "COPY FROM is not supported; use INSERT with read_parquet, read_csv or \
@@ -101,7 +101,7 @@ impl CopyTo {
 }
 
 /// The columns that the statement returns.
-pub fn columns() -> SchemaRef {
+pub(crate) fn columns() -> SchemaRef {
     let fields = ["rows", "bytes"].map(|name| Field::new(name, DataType::Int64, false));
     Arc::new(Schema::new(fields.to_vec()))
 }

@@ -27,7 +27,7 @@ const TRINO_OPTIONS: [(&str, &str); 3] = [
 ];
 
 /// `CREATE TABLE` up to `AS`.
-pub struct CreateTable {
+pub(crate) struct CreateTable {
     pub name: ObjectName,
     pub if_not_exists: bool,
     pub columns: Vec<Column>,
@@ -36,7 +36,7 @@ pub struct CreateTable {
 
 /// A list of properties, in which Trino also gives the partitioning.
 #[derive(Default)]
-pub struct Options {
+pub(crate) struct Options {
     /// `DEFAULT` gives no value.
     pub properties: Vec<(String, Option<String>)>,
     pub partitioning: Option<Vec<PartitionTerm>>,
@@ -49,13 +49,13 @@ enum Setting {
 
 impl CreateTable {
     /// The table with its declared columns.
-    pub fn declared(&self, planner: &Planner) -> Result<Layout> {
+    pub(crate) fn declared(&self, planner: &Planner) -> Result<Layout> {
         let columns = self.columns.iter().map(|column| column.field(planner).map(Arc::new));
         Ok(self.layout(columns.collect::<Result<_>>()?))
     }
 
     /// The table with the columns of a query.
-    pub fn for_query(&self, schema: &Schema) -> Result<Layout> {
+    pub(crate) fn for_query(&self, schema: &Schema) -> Result<Layout> {
         let mut names = HashSet::default();
         let mut fields = schema.fields().iter();
         if let Some(field) = fields.find(|field| !names.insert(field.name().to_lowercase())) {
@@ -77,7 +77,7 @@ impl CreateTable {
 
 impl Options {
     /// Parses `'key' = value, ...`, which may stand between parentheses.
-    pub fn parse(&mut self, parser: &mut Parser) -> Parsed<()> {
+    pub(crate) fn parse(&mut self, parser: &mut Parser) -> Parsed<()> {
         let span = parser.peek_token_ref().span;
         items(parser, setting)?.into_iter().try_for_each(|setting| self.add(setting, span))
     }
@@ -100,7 +100,7 @@ impl Options {
 
 /// Parses `name [(columns)] [USING iceberg]`, and then `PARTITIONED BY (...)`, `COMMENT 'text'` and
 /// `WITH | TBLPROPERTIES (...)` in any order.
-pub fn parse_create_table(parser: &mut Parser, if_not_exists: bool) -> Parsed<CreateTable> {
+pub(crate) fn parse_create_table(parser: &mut Parser, if_not_exists: bool) -> Parsed<CreateTable> {
     let name = parser.parse_object_name(false)?;
     let has_columns = parser.peek_token_ref().token == Token::LParen;
     let columns = if has_columns { list(parser, parse_column)? } else { Vec::new() };
@@ -127,14 +127,17 @@ pub fn parse_create_table(parser: &mut Parser, if_not_exists: bool) -> Parsed<Cr
 }
 
 /// Parses items between parentheses, separated by commas.
-pub fn list<T>(parser: &mut Parser, item: impl FnMut(&mut Parser) -> Parsed<T>) -> Parsed<Vec<T>> {
+pub(crate) fn list<T>(
+    parser: &mut Parser,
+    item: impl FnMut(&mut Parser) -> Parsed<T>,
+) -> Parsed<Vec<T>> {
     parser.expect_token(&Token::LParen)?;
     parser.prev_token();
     items(parser, item)
 }
 
 /// Parses a [`partition_term`] and `[AS name]`.
-pub fn partition_field(parser: &mut Parser) -> Parsed<PartitionTerm> {
+pub(crate) fn partition_field(parser: &mut Parser) -> Parsed<PartitionTerm> {
     let mut term = partition_term(parser)?;
     if parser.parse_keyword(Keyword::AS) {
         let name = parser.parse_identifier()?;
@@ -149,7 +152,7 @@ pub fn partition_field(parser: &mut Parser) -> Parsed<PartitionTerm> {
 }
 
 /// Parses `column`, `day(column)` or `bucket(16, column)`. Trino's order of arguments is accepted too.
-pub fn partition_term(parser: &mut Parser) -> Parsed<PartitionTerm> {
+pub(crate) fn partition_term(parser: &mut Parser) -> Parsed<PartitionTerm> {
     if parser.peek_nth_token_ref(1).token != Token::LParen {
         let source = path(parser)?;
         return Ok(PartitionTerm { source, transform: Transform::Identity, name: None });
@@ -185,7 +188,7 @@ pub fn partition_term(parser: &mut Parser) -> Parsed<PartitionTerm> {
 }
 
 /// Parses the name of a property: in quotes, with dots as in Spark, or one of [`TRINO_OPTIONS`].
-pub fn property_key(parser: &mut Parser) -> Parsed<String> {
+pub(crate) fn property_key(parser: &mut Parser) -> Parsed<String> {
     let token = parser.peek_token();
     let names = path(parser)?;
     let key = names.iter().map(|name| name.value.as_str()).collect::<Vec<_>>().join(".");

@@ -20,21 +20,21 @@ use crate::sql::syntax::words::consume_word;
 use crate::{search, write};
 
 /// `CREATE INDEX ON table USING vamana (column) [WITH (option = value, ...)]`.
-pub struct CreateIndex {
+pub(crate) struct CreateIndex {
     table: ObjectName,
     column: Ident,
     options: Vec<(String, String)>,
 }
 
 /// `DROP INDEX [IF EXISTS] ON table [(column)]`.
-pub struct DropIndex {
+pub(crate) struct DropIndex {
     table: ObjectName,
     column: Option<Ident>,
     if_exists: bool,
 }
 
 /// Parses what follows `CREATE INDEX`.
-pub fn parse_create(parser: &mut Parser) -> Parsed<CreateIndex> {
+pub(crate) fn parse_create(parser: &mut Parser) -> Parsed<CreateIndex> {
     const FORM: &str =
         "CREATE INDEX supports only the form CREATE INDEX ON table USING vamana (column)";
     if !parser.parse_keyword(Keyword::ON) {
@@ -51,7 +51,7 @@ pub fn parse_create(parser: &mut Parser) -> Parsed<CreateIndex> {
 }
 
 /// Parses what follows `DROP INDEX`.
-pub fn parse_drop(parser: &mut Parser) -> Parsed<DropIndex> {
+pub(crate) fn parse_drop(parser: &mut Parser) -> Parsed<DropIndex> {
     let if_exists = parser.parse_keywords(&[Keyword::IF, Keyword::EXISTS]);
     if !parser.parse_keyword(Keyword::ON) {
         return refuse(parser, "an index has no name; write DROP INDEX ON table (column)");
@@ -80,7 +80,7 @@ fn option(parser: &mut Parser) -> Parsed<(String, String)> {
 }
 
 /// The columns that `CREATE INDEX` returns.
-pub fn columns() -> SchemaRef {
+pub(crate) fn columns() -> SchemaRef {
     Arc::new(Schema::new(vec![
         Field::new("rows", DataType::Int64, false),
         Field::new("skipped_rows", DataType::Int64, false),

@@ -25,7 +25,7 @@ use crate::text::uuids::UUID;
 use crate::write::{default_value, is_row};
 
 /// Which columns get the values of an `INSERT`.
-pub enum Filled {
+pub(crate) enum Filled {
     /// These, in order. An empty list means all.
     Listed(Vec<ObjectName>),
     /// `BY NAME`: those that are named like the query's.
@@ -35,18 +35,18 @@ pub enum Filled {
 }
 
 /// The columns of the table that a statement writes to.
-pub struct Columns<'a> {
+pub(crate) struct Columns<'a> {
     pub fields: Fields,
     table: &'a Table,
 }
 
 impl<'a> Columns<'a> {
-    pub fn of(table: &'a Table) -> Result<Self> {
+    pub(crate) fn of(table: &'a Table) -> Result<Self> {
         Ok(Self { fields: arrow_schema(table.metadata.current_schema())?.fields().clone(), table })
     }
 
     /// The positions of the columns in a list. An empty list means all.
-    pub fn positions(&self, names: &[ObjectName]) -> Result<Vec<usize>> {
+    pub(crate) fn positions(&self, names: &[ObjectName]) -> Result<Vec<usize>> {
         if names.is_empty() {
             return Ok((0..self.fields.len()).collect());
         }
@@ -70,12 +70,12 @@ impl<'a> Columns<'a> {
     }
 
     /// A null of the column's type.
-    pub fn null(&self, position: usize) -> Result<Expr> {
+    pub(crate) fn null(&self, position: usize) -> Result<Expr> {
         Ok(lit(ScalarValue::try_new_null(self.fields[position].data_type())?))
     }
 
     /// Plans `value`, which may be `DEFAULT`, for a column.
-    pub fn value(
+    pub(crate) fn value(
         &self,
         planner: &Planner,
         position: usize,
@@ -95,14 +95,14 @@ impl<'a> Columns<'a> {
     }
 
     /// The default of each column, or null.
-    pub fn defaults(&self) -> Result<Vec<Expr>> {
+    pub(crate) fn defaults(&self) -> Result<Vec<Expr>> {
         (0..self.fields.len())
             .map(|position| self.assign(self.default(position)?, position))
             .collect()
     }
 
     /// `value` as the type of a column. A constant is converted at once, so that its error has a position.
-    pub fn assign(&self, value: Expr, position: usize) -> Result<Expr> {
+    pub(crate) fn assign(&self, value: Expr, position: usize) -> Result<Expr> {
         let field = &self.fields[position];
         let column = TableColumn(self.definition(position), field.data_type().clone());
         Ok(match value {
@@ -124,7 +124,7 @@ impl<'a> Columns<'a> {
 }
 
 /// Fails unless there is one value for each column.
-pub fn check_count(values: usize, columns: usize, span: Span) -> Result<()> {
+pub(crate) fn check_count(values: usize, columns: usize, span: Span) -> Result<()> {
     if values == columns {
         return Ok(());
     }
@@ -135,7 +135,7 @@ pub fn check_count(values: usize, columns: usize, span: Span) -> Result<()> {
 }
 
 /// The rows of `source` under the names of the listed columns, followed by the `constants` of a `PARTITION` clause.
-pub fn plan(
+pub(crate) fn plan(
     planner: &Planner,
     table: &Table,
     filled: &Filled,

@@ -15,10 +15,10 @@ use crate::write::{self, Scope};
 
 /// The names in the clause, each with its value if it has one. Without the clause there are none.
 #[derive(Default)]
-pub struct PartitionClause(Vec<(Ident, Option<ScalarValue>)>);
+pub(crate) struct PartitionClause(Vec<(Ident, Option<ScalarValue>)>);
 
 /// A column whose value the clause gives.
-pub struct Constant {
+pub(crate) struct Constant {
     /// Its position in the table.
     pub column: usize,
     /// The index of its field in the partition spec.
@@ -29,7 +29,7 @@ pub struct Constant {
 
 impl PartitionClause {
     /// Computes the values, once for all runs of the statement.
-    pub fn evaluate(query: &Query, parameters: &Parameters, items: &[Expr]) -> Result<Self> {
+    pub(crate) fn evaluate(query: &Query, parameters: &Parameters, items: &[Expr]) -> Result<Self> {
         let evaluate = |item: &Expr| {
             let invalid = || {
                 let message = "PARTITION takes `column = constant` or `column`";
@@ -54,7 +54,7 @@ impl PartitionClause {
     }
 
     /// Checks the names against the table's partition spec, and returns the columns that have a value.
-    pub fn constants(&self, table: &Table) -> Result<Vec<Constant>> {
+    pub(crate) fn constants(&self, table: &Table) -> Result<Vec<Constant>> {
         let columns = Columns::of(table)?.fields;
         let sources = table.metadata.current_schema().as_struct().fields();
         let fields = table.metadata.default_partition_spec().fields();
@@ -99,7 +99,7 @@ impl PartitionClause {
     }
 
     /// What the statement replaces in `table`.
-    pub fn scope(&self, table: &Table) -> Result<Scope> {
+    pub(crate) fn scope(&self, table: &Table) -> Result<Scope> {
         let constants = self.constants(table)?;
         Ok(if self.0.is_empty() {
             Scope::Table

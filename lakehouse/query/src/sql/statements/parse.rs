@@ -21,7 +21,7 @@ use crate::sql::syntax::invalid_at;
 use crate::sql::syntax::words::{consume_word, keyword};
 
 /// What a statement asks for.
-pub enum Command {
+pub(crate) enum Command {
     Select(Select),
     Explain { select: Select, analyze: bool, verbose: bool },
     Show(Show),
@@ -34,7 +34,7 @@ pub enum Command {
 
 impl Command {
     /// Whether it only reads.
-    pub fn is_query(&self) -> bool {
+    pub(crate) fn is_query(&self) -> bool {
         match self {
             Self::Select(_) | Self::Explain { .. } | Self::Show(_) | Self::PreviewVacuum(_) => true,
             Self::Write(_) | Self::Define(_) | Self::CreateIndex(_) | Self::Copy(_) => false,
@@ -43,7 +43,7 @@ impl Command {
 }
 
 /// A listing.
-pub enum Show {
+pub(crate) enum Show {
     Catalogs,
     Schemas(Option<Ident>),
     Tables(Option<ObjectName>),
@@ -54,7 +54,7 @@ pub enum Show {
 }
 
 /// A statement that returns a count and a snapshot.
-pub enum Write {
+pub(crate) enum Write {
     Insert {
         table: ObjectName,
         columns: Filled,
@@ -73,7 +73,7 @@ pub enum Write {
 }
 
 /// A change of the catalog that returns nothing.
-pub enum Define {
+pub(crate) enum Define {
     CreateSchema { name: ObjectName, if_not_exists: bool },
     DropSchema { name: ObjectName, if_exists: bool },
     CreateTable(CreateTable),
@@ -112,7 +112,7 @@ const STATEMENTS: &[(&str, Grammar)] = &[
 ];
 
 /// The statement in `text`, and how many parameters it takes.
-pub fn statement(text: &str) -> Result<(Command, usize)> {
+pub(crate) fn statement(text: &str) -> Result<(Command, usize)> {
     whole(text, |parser| {
         let command = command(parser, text)?;
         let mut ended = false;

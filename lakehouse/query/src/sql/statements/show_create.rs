@@ -14,7 +14,7 @@ use crate::sql::planning::views::stored_type;
 use crate::write::{self, is_internal_property};
 
 /// The statement. What `CREATE TABLE` cannot declare is named in a comment at its end.
-pub fn statement(table: &Table) -> String {
+pub(crate) fn statement(table: &Table) -> String {
     let Table { name, metadata, .. } = table;
     let columns = metadata.current_schema().as_struct().fields();
     let mut text =

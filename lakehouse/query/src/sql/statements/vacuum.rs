@@ -16,13 +16,13 @@ use crate::sql::syntax::words::consume_word;
 use crate::write;
 
 /// What is to be vacuumed.
-pub struct Vacuum {
+pub(crate) struct Vacuum {
     pub table: ObjectName,
     pub with_orphans: bool,
 }
 
 /// Parses what follows the table's name.
-pub fn parse(table: ObjectName, parser: &mut Parser) -> Command {
+pub(crate) fn parse(table: ObjectName, parser: &mut Parser) -> Command {
     let vacuum = Vacuum { table, with_orphans: consume_word(parser, "ORPHANS") };
     if consume_word(parser, "DRY RUN") {
         return Command::PreviewVacuum(vacuum);
@@ -31,7 +31,7 @@ pub fn parse(table: ObjectName, parser: &mut Parser) -> Command {
 }
 
 /// The columns of a dry run.
-pub fn columns() -> SchemaRef {
+pub(crate) fn columns() -> SchemaRef {
     Arc::new(Schema::new(vec![
         Field::new("kind", DataType::Utf8, false),
         Field::new("name", DataType::Utf8, false),

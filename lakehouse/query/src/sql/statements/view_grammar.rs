@@ -14,7 +14,7 @@ use crate::sql::syntax::grammar::{Parsed, refuse};
 use crate::sql::syntax::words::{consume_word, expect_word, is_word, string};
 
 /// `CREATE [OR REPLACE] VIEW`.
-pub struct CreateView {
+pub(crate) struct CreateView {
     pub name: ObjectName,
     pub or_replace: bool,
     pub if_not_exists: bool,
@@ -27,7 +27,7 @@ pub struct CreateView {
 }
 
 /// Parses what follows `ALTER VIEW`.
-pub fn alter(parser: &mut Parser) -> Parsed<Command> {
+pub(crate) fn alter(parser: &mut Parser) -> Parsed<Command> {
     let if_exists = consume_word(parser, "IF EXISTS");
     let name = parser.parse_object_name(false)?;
     if !consume_word(parser, "RENAME TO") {
@@ -41,7 +41,7 @@ pub fn alter(parser: &mut Parser) -> Parsed<Command> {
 }
 
 /// Parses what follows `DROP VIEW`.
-pub fn drop(parser: &mut Parser) -> Parsed<Command> {
+pub(crate) fn drop(parser: &mut Parser) -> Parsed<Command> {
     let if_exists = consume_word(parser, "IF EXISTS");
     let name = parser.parse_object_name(false)?;
     if ["CASCADE", "RESTRICT"].iter().any(|word| is_word(parser.peek_token_ref(), word)) {
@@ -51,7 +51,7 @@ pub fn drop(parser: &mut Parser) -> Parsed<Command> {
 }
 
 /// Parses `[IF NOT EXISTS] name [(columns)] [COMMENT 'text'] [WITH | TBLPROPERTIES (...)] AS query`.
-pub fn create(parser: &mut Parser, text: &str, or_replace: bool) -> Parsed<CreateView> {
+pub(crate) fn create(parser: &mut Parser, text: &str, or_replace: bool) -> Parsed<CreateView> {
     let if_not_exists = consume_word(parser, "IF NOT EXISTS");
     if or_replace && if_not_exists {
         return refuse(parser, "use either OR REPLACE or IF NOT EXISTS");

@@ -20,7 +20,7 @@ use crate::sql::planning::views::{Sources, StoredColumns, check_dialect, parse_q
 use crate::write;
 
 /// Creates or replaces a view.
-pub async fn create(query: &Arc<Query>, statement: &CreateView) -> Result<()> {
+pub(crate) async fn create(query: &Arc<Query>, statement: &CreateView) -> Result<()> {
     let (lakehouse, caller) = (&query.service.lakehouse, &query.caller);
     let (view, now_ms) = (define(query, statement).await?, query.service.clock.wall().0);
     if statement.or_replace {
@@ -30,7 +30,7 @@ pub async fn create(query: &Arc<Query>, statement: &CreateView) -> Result<()> {
 }
 
 /// A missing namespace for the new name is an error even with `if_exists`.
-pub async fn rename(
+pub(crate) async fn rename(
     query: &Query,
     name: &ObjectName,
     to: ObjectName,
@@ -95,7 +95,7 @@ fn schema(planned: &Fields, declared: &[(String, Option<String>)]) -> Result<Sch
 }
 
 /// The statement that creates a view again. A comment names the defaults that its request needs, if any.
-pub async fn show_create(query: &Query, name: &ObjectName) -> Result<String> {
+pub(crate) async fn show_create(query: &Query, name: &ObjectName) -> Result<String> {
     let name = names::target(query, name)?;
     let view = query.service.lakehouse.view(&query.caller, &name).await?.definition?;
     check_dialect(&view)?;

@@ -13,7 +13,7 @@ use crate::sql::syntax::tokens::INSERT_BY_NAME;
 use crate::sql::syntax::words::is_word;
 
 /// A statement that changes rows, with the `WITH` before it.
-pub fn change(mut statement: Statement, with: Option<With>) -> Parsed<Write> {
+pub(crate) fn change(mut statement: Statement, with: Option<With>) -> Parsed<Write> {
     let labels = match &statement {
         Statement::Insert(insert) if is_word(&insert.insert_token.0, INSERT_BY_NAME) => {
             insert.source.as_deref().map(Labels::of)

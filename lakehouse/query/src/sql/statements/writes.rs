@@ -28,7 +28,7 @@ use crate::sql::rewrites::selects;
 use crate::write::{self, Target, WriteResult};
 
 /// The columns that every write returns.
-pub fn columns() -> SchemaRef {
+pub(crate) fn columns() -> SchemaRef {
     Arc::new(Schema::new(vec![
         Field::new("rows", DataType::Int64, false),
         Field::new("snapshot_id", DataType::Utf8, true),
@@ -36,14 +36,14 @@ pub fn columns() -> SchemaRef {
 }
 
 /// The row that a write returns.
-pub fn summary(result: &WriteResult) -> Result<RecordBatch> {
+pub(crate) fn summary(result: &WriteResult) -> Result<RecordBatch> {
     let rows: ArrayRef = Arc::new(Int64Array::from(vec![result.rows.cast_signed()]));
     let snapshot = StringArray::from(vec![result.snapshot_id.map(|id| id.to_string())]);
     Ok(RecordBatch::try_new(columns(), vec![rows, Arc::new(snapshot)])?)
 }
 
 /// Identifies a request, so that an idempotency key cannot be reused for another.
-pub fn digest(query: &Query, sql: &str, parameters: &[ScalarValue]) -> Result<[u8; 32]> {
+pub(crate) fn digest(query: &Query, sql: &str, parameters: &[ScalarValue]) -> Result<[u8; 32]> {
     let defaults = &query.options.defaults;
     let mut digest = Sha256::new();
     digest.update(serde_json::json!([sql, defaults.catalog, defaults.schema]).to_string());
@@ -58,7 +58,7 @@ pub fn digest(query: &Query, sql: &str, parameters: &[ScalarValue]) -> Result<[u
 }
 
 /// The table that a statement changes, and the branch if it names one.
-pub fn target(query: &Query, statement: &Write) -> Result<(TableName, Option<String>)> {
+pub(crate) fn target(query: &Query, statement: &Write) -> Result<(TableName, Option<String>)> {
     let whole_table = match statement {
         Write::Insert { table, .. } | Write::Truncate(table) | Write::Optimize(table) => {
             return names::branch_target(query, table);

@@ -13,7 +13,7 @@ use super::words::keyword;
 const OPERAND: Token = Token::Char('(');
 
 /// Marks the inner brackets of `IN ((SELECT ...), 1)`, which are no query, and of `ROLLUP ((a + 1) * 2)`, which are no list.
-pub fn mark_operands(tokens: &mut [&mut TokenWithSpan]) {
+pub(crate) fn mark_operands(tokens: &mut [&mut TokenWithSpan]) {
     let mut open = Vec::new();
     for at in 1..tokens.len().saturating_sub(1) {
         let next = &tokens[at + 1].token;
@@ -41,7 +41,7 @@ fn continues_query(token: &Token) -> bool {
 }
 
 /// Parses marked brackets, and the subquery within `((SELECT ...) UNION ...)`.
-pub fn parse(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+pub(crate) fn parse(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     if parser.consume_token(&OPERAND) {
         let inner = if parser.peek_one_of_keywords(&[Keyword::SELECT, Keyword::WITH]).is_some() {
             parser.parse_query().map(Expr::Subquery)

@@ -6,9 +6,9 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 /// The function around each `CASE`, through which planning can settle the type of its result.
-pub const CASE: &str = "$case";
+pub(crate) const CASE: &str = "$case";
 
-pub fn call(name: &str, arguments: Vec<Expr>) -> Expr {
+pub(crate) fn call(name: &str, arguments: Vec<Expr>) -> Expr {
     let args = arguments.into_iter().map(|it| FunctionArg::Unnamed(FunctionArgExpr::Expr(it)));
     Expr::Function(Function {
         name: ObjectName::from(Ident::new(name)),
@@ -27,7 +27,7 @@ pub fn call(name: &str, arguments: Vec<Expr>) -> Expr {
 }
 
 /// `array_agg(value)` with the clauses of another aggregate.
-pub fn as_array_agg(mut function: Function, value: Expr) -> Expr {
+pub(crate) fn as_array_agg(mut function: Function, value: Expr) -> Expr {
     function.name = ObjectName::from(Ident::with_span(function.name.span(), "array_agg"));
     if let FunctionArguments::List(list) = &mut function.args {
         list.args = vec![FunctionArg::Unnamed(FunctionArgExpr::Expr(value))];
@@ -36,13 +36,13 @@ pub fn as_array_agg(mut function: Function, value: Expr) -> Expr {
 }
 
 /// The arguments of a call, if all are expressions without names.
-pub fn arguments(function: &Function) -> Option<Vec<Expr>> {
+pub(crate) fn arguments(function: &Function) -> Option<Vec<Expr>> {
     let FunctionArguments::List(list) = &function.args else { return None };
     list.args.iter().map(unnamed).collect()
 }
 
 /// The arguments of a call that are expressions without names.
-pub fn arguments_mut(function: &mut Function) -> Vec<&mut Expr> {
+pub(crate) fn arguments_mut(function: &mut Function) -> Vec<&mut Expr> {
     let FunctionArguments::List(list) = &mut function.args else { return Vec::new() };
     let values = list.args.iter_mut().filter_map(|argument| match argument {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => Some(value),
@@ -52,7 +52,7 @@ pub fn arguments_mut(function: &mut Function) -> Vec<&mut Expr> {
 }
 
 /// The value of an argument that has no name.
-pub fn unnamed(argument: &FunctionArg) -> Option<Expr> {
+pub(crate) fn unnamed(argument: &FunctionArg) -> Option<Expr> {
     match argument {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr.clone()),
         _ => None,
@@ -60,12 +60,12 @@ pub fn unnamed(argument: &FunctionArg) -> Option<Expr> {
 }
 
 /// Moves `expr` out, and leaves a null.
-pub fn take(expr: &mut Expr) -> Expr {
+pub(crate) fn take(expr: &mut Expr) -> Expr {
     std::mem::replace(expr, Expr::value(Value::Null))
 }
 
 /// The members of `(a, b)` or `ROW(a, b)`.
-pub fn row_members(row: &Expr) -> Option<Vec<Expr>> {
+pub(crate) fn row_members(row: &Expr) -> Option<Vec<Expr>> {
     match row {
         Expr::Tuple(members) => Some(members.clone()),
         Expr::Nested(inner) => row_members(inner),

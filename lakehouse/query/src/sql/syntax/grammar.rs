@@ -9,10 +9,10 @@ use super::{located, unsupported_at};
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// The result of a step of the grammar.
-pub type Parsed<T> = Result<T, Failure>;
+pub(crate) type Parsed<T> = Result<T, Failure>;
 
 /// A syntax error, or a refusal of valid SQL.
-pub enum Failure {
+pub(crate) enum Failure {
     Syntax(ParserError),
     Refused(QueryError),
 }
@@ -30,7 +30,10 @@ impl From<QueryError> for Failure {
 }
 
 /// Applies `grammar` to all of `text`.
-pub fn whole<T>(text: &str, grammar: impl FnOnce(&mut Parser) -> Parsed<T>) -> Result<(T, usize)> {
+pub(crate) fn whole<T>(
+    text: &str,
+    grammar: impl FnOnce(&mut Parser) -> Parsed<T>,
+) -> Result<(T, usize)> {
     let (tokens, parameters) = tokenize(text)?;
     let mut parser = Parser::new(&Sql).with_tokens_with_locations(tokens);
     let start = parser.peek_token_ref().span;
@@ -47,12 +50,16 @@ pub fn whole<T>(text: &str, grammar: impl FnOnce(&mut Parser) -> Parsed<T>) -> R
 }
 
 /// Applies `grammar` to a string at `span`. Positions within the string are not those of the statement.
-pub fn in_string<T>(text: &str, span: Span, grammar: fn(&mut Parser) -> Parsed<T>) -> Result<T> {
+pub(crate) fn in_string<T>(
+    text: &str,
+    span: Span,
+    grammar: fn(&mut Parser) -> Parsed<T>,
+) -> Result<T> {
     Ok(whole(text, grammar).map_err(|it| located(QueryError { position: None, ..it }, span))?.0)
 }
 
 /// A query whose text is part of this program.
-pub fn template(text: &str) -> Box<Query> {
+pub(crate) fn template(text: &str) -> Box<Query> {
     whole(text, |parser| Ok(parser.parse_query()?)).expect("a template is valid SQL").0
 }
 
@@ -75,7 +82,7 @@ fn syntax_error(error: ParserError, text: &str) -> QueryError {
 }
 
 /// Refuses whatever starts at the next token. If there is none, the statement is incomplete.
-pub fn refuse<T>(parser: &Parser, message: impl Into<String>) -> Parsed<T> {
+pub(crate) fn refuse<T>(parser: &Parser, message: impl Into<String>) -> Parsed<T> {
     if matches!(parser.peek_token_ref().token, Token::EOF | Token::SemiColon) {
         return Ok(parser.expected("the rest of the statement", parser.peek_token())?);
     }

@@ -11,11 +11,11 @@ use super::walk::{self, Step};
 use crate::error::Result;
 
 /// Ends the name under which a select item is planned. Results and messages leave it out.
-pub const HIDDEN: &str = "$alias";
+pub(crate) const HIDDEN: &str = "$alias";
 
 /// The spellings in one statement.
 #[derive(Debug, Default)]
-pub struct Spellings {
+pub(crate) struct Spellings {
     /// By the name in lower case.
     chosen: HashMap<String, String>,
     /// Names that keep their spelling if quoted: fields of structs, and columns of one table that differ only in case.
@@ -24,7 +24,7 @@ pub struct Spellings {
 
 impl Spellings {
     /// Chooses the spellings of the columns of `tables`, then respells `node`.
-    pub fn apply(tables: &[Fields], node: &mut impl VisitMut) -> Self {
+    pub(crate) fn apply(tables: &[Fields], node: &mut impl VisitMut) -> Self {
         let mut spellings = Self::default();
         for fields in tables {
             let mut seen = HashMap::default();
@@ -71,7 +71,7 @@ impl Spellings {
     }
 
     /// The name under which a column of a table with these `fields` is planned.
-    pub fn column<'a>(&'a self, fields: &Fields, name: &'a str) -> &'a str {
+    pub(crate) fn column<'a>(&'a self, fields: &Fields, name: &'a str) -> &'a str {
         let lower = name.to_lowercase();
         let alike = fields.iter().filter(|field| field.name().to_lowercase() == lower);
         match self.chosen.get(&lower) {
@@ -116,7 +116,7 @@ impl Spellings {
 }
 
 /// The position of the column that `name` refers to.
-pub fn column_index(fields: &Fields, name: &Ident) -> Result<usize> {
+pub(crate) fn column_index(fields: &Fields, name: &Ident) -> Result<usize> {
     let lower = name.value.to_lowercase();
     let alike: Vec<usize> =
         (0..fields.len()).filter(|&index| fields[index].name().to_lowercase() == lower).collect();

@@ -3,16 +3,16 @@
 use datafusion::sql::sqlparser::ast::{Ident, Join, TableFactor, TableWithJoins};
 
 /// The operands of a chain of joins, in order.
-pub fn operands(chain: &TableWithJoins) -> impl Iterator<Item = &TableFactor> {
+pub(crate) fn operands(chain: &TableWithJoins) -> impl Iterator<Item = &TableFactor> {
     [&chain.relation].into_iter().chain(chain.joins.iter().map(|join| &join.relation))
 }
 
-pub fn operands_mut(chain: &mut TableWithJoins) -> impl Iterator<Item = &mut TableFactor> {
+pub(crate) fn operands_mut(chain: &mut TableWithJoins) -> impl Iterator<Item = &mut TableFactor> {
     [&mut chain.relation].into_iter().chain(chain.joins.iter_mut().map(|join| &mut join.relation))
 }
 
 /// The tables, subqueries and functions of a chain, also those in brackets.
-pub fn leaves_mut(chain: &mut TableWithJoins) -> Vec<&mut TableFactor> {
+pub(crate) fn leaves_mut(chain: &mut TableWithJoins) -> Vec<&mut TableFactor> {
     let leaves = operands_mut(chain).flat_map(|table| match table {
         TableFactor::NestedJoin { table_with_joins, .. } => leaves_mut(table_with_joins),
         leaf => vec![leaf],
@@ -21,7 +21,7 @@ pub fn leaves_mut(chain: &mut TableWithJoins) -> Vec<&mut TableFactor> {
 }
 
 /// The joins of a chain, also those in brackets.
-pub fn joins(chain: &TableWithJoins) -> Vec<&Join> {
+pub(crate) fn joins(chain: &TableWithJoins) -> Vec<&Join> {
     let nested = operands(chain).flat_map(|table| match table {
         TableFactor::NestedJoin { table_with_joins, .. } => joins(table_with_joins),
         _ => Vec::new(),
@@ -30,7 +30,7 @@ pub fn joins(chain: &TableWithJoins) -> Vec<&Join> {
 }
 
 /// `table`, or the tables within it if it is a join in brackets that no alias hides.
-pub fn visible(table: &TableFactor) -> Vec<&TableFactor> {
+pub(crate) fn visible(table: &TableFactor) -> Vec<&TableFactor> {
     match table {
         TableFactor::NestedJoin { table_with_joins, alias: None } => {
             operands(table_with_joins).flat_map(visible).collect()
@@ -40,7 +40,7 @@ pub fn visible(table: &TableFactor) -> Vec<&TableFactor> {
 }
 
 /// The name that qualifies the columns of `table`.
-pub fn name_of(table: &TableFactor) -> Option<&Ident> {
+pub(crate) fn name_of(table: &TableFactor) -> Option<&Ident> {
     match table {
         TableFactor::Table { alias: None, name, .. } => name.0.last()?.as_ident(),
         TableFactor::Table { alias, .. }
@@ -53,7 +53,7 @@ pub fn name_of(table: &TableFactor) -> Option<&Ident> {
 }
 
 /// The names that qualify the columns of `from`.
-pub fn names(from: &[TableWithJoins]) -> Vec<String> {
+pub(crate) fn names(from: &[TableWithJoins]) -> Vec<String> {
     let tables = from.iter().flat_map(operands).flat_map(visible);
     tables.filter_map(name_of).map(|name| name.value.clone()).collect()
 }

@@ -21,18 +21,18 @@ const DEPTH_MAX: usize = 1000;
 /// The same limit as PostgreSQL's.
 const PARAMETERS_MAX: usize = 65_535;
 /// Starts a placeholder that stands for the string in `VERSION AS OF 'name'`, where the parser allows no string.
-pub const STRING_MARK: char = '\'';
+pub(crate) const STRING_MARK: char = '\'';
 /// The operator that `->` becomes where it does not belong to a lambda.
-pub const JSON_ARROW: &str = "->";
+pub(crate) const JSON_ARROW: &str = "->";
 /// The position given to the bracket that closes `AS MATERIALIZED (`, which the parser accepts only from PostgreSQL.
-pub const MATERIALIZED: Span = Span::empty();
+pub(crate) const MATERIALIZED: Span = Span::empty();
 
 /// What the first word of an `INSERT ... BY NAME` becomes. The parser does not know the other two.
-pub const INSERT_BY_NAME: &str = "INSERT BY NAME";
+pub(crate) const INSERT_BY_NAME: &str = "INSERT BY NAME";
 
 /// The generic dialect with time travel, and without the extensions that DataFusion parses but ignores.
 #[derive(Debug)]
-pub struct Sql;
+pub(crate) struct Sql;
 
 macro_rules! enable {
     ($($feature:ident)*) => { $(fn $feature(&self) -> bool { true })* };
@@ -143,7 +143,7 @@ fn follows_non_null(parser: &Parser) -> bool {
 }
 
 /// The tokens of `text`, and how many parameters it takes.
-pub fn tokenize(text: &str) -> Result<(Vec<TokenWithSpan>, usize)> {
+pub(crate) fn tokenize(text: &str) -> Result<(Vec<TokenWithSpan>, usize)> {
     let mut tokens = Tokenizer::new(&Sql, text).tokenize_with_location().map_err(|error| {
         ErrorKind::InvalidSql.error(error.message).at(error.location.line, error.location.column)
     })?;

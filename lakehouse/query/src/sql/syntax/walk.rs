@@ -14,14 +14,14 @@ use crate::error::{QueryError, Result};
 type Flow = ControlFlow<QueryError>;
 
 /// A node that [`read`] shows, before the nodes within it.
-pub enum Part<'a> {
+pub(crate) enum Part<'a> {
     Select(&'a Select),
     Table(&'a TableFactor),
     Expr(&'a Expr),
 }
 
 /// A node that [`edit`] shows. It enters a node before the nodes within it, and leaves it after them.
-pub enum Step<'a> {
+pub(crate) enum Step<'a> {
     EnterStatement(&'a mut Statement),
     EnterQuery(&'a mut Query),
     LeaveQuery(&'a mut Query),
@@ -35,7 +35,7 @@ pub enum Step<'a> {
 }
 
 /// Shows `node` and its descendants to `visit`.
-pub fn read(node: &impl Visit, mut visit: impl FnMut(Part)) {
+pub(crate) fn read(node: &impl Visit, mut visit: impl FnMut(Part)) {
     let _ = node.visit(&mut Reader(&mut |part| {
         visit(part);
         ControlFlow::Continue(())
@@ -43,7 +43,10 @@ pub fn read(node: &impl Visit, mut visit: impl FnMut(Part)) {
 }
 
 /// Calls `check` on each expression in `node`, outer ones first, up to the first error.
-pub fn expressions(node: &impl Visit, mut check: impl FnMut(&Expr) -> Result<()>) -> Result<()> {
+pub(crate) fn expressions(
+    node: &impl Visit,
+    mut check: impl FnMut(&Expr) -> Result<()>,
+) -> Result<()> {
     let outcome = node.visit(&mut Reader(&mut |part| match part {
         Part::Expr(expr) => flow(check(expr)),
         _ => ControlFlow::Continue(()),
@@ -52,14 +55,14 @@ pub fn expressions(node: &impl Visit, mut check: impl FnMut(&Expr) -> Result<()>
 }
 
 /// Whether `node` has such an expression.
-pub fn any(node: &impl Visit, is_wanted: impl Fn(&Expr) -> bool) -> bool {
+pub(crate) fn any(node: &impl Visit, is_wanted: impl Fn(&Expr) -> bool) -> bool {
     let mut is_found = false;
     read(node, |part| is_found |= matches!(part, Part::Expr(expr) if is_wanted(expr)));
     is_found
 }
 
 /// Lets `change` edit `node` and its descendants, up to the first error.
-pub fn try_edit(
+pub(crate) fn try_edit(
     node: &mut impl VisitMut,
     mut change: impl FnMut(Step) -> Result<()>,
 ) -> Result<()> {
@@ -67,7 +70,7 @@ pub fn try_edit(
 }
 
 /// [`try_edit`] for a change that cannot fail.
-pub fn edit(node: &mut impl VisitMut, mut change: impl FnMut(Step)) {
+pub(crate) fn edit(node: &mut impl VisitMut, mut change: impl FnMut(Step)) {
     let _ = node.visit(&mut Editor(&mut |step| {
         change(step);
         ControlFlow::Continue(())
@@ -75,7 +78,7 @@ pub fn edit(node: &mut impl VisitMut, mut change: impl FnMut(Step)) {
 }
 
 /// Calls `change` on each expression in `node`, inner ones first.
-pub fn edit_expressions(node: &mut impl VisitMut, change: &mut dyn FnMut(&mut Expr)) {
+pub(crate) fn edit_expressions(node: &mut impl VisitMut, change: &mut dyn FnMut(&mut Expr)) {
     edit(node, |step| {
         if let Step::LeaveExpr(expr) = step {
             change(expr);
@@ -84,7 +87,7 @@ pub fn edit_expressions(node: &mut impl VisitMut, change: &mut dyn FnMut(&mut Ex
 }
 
 /// Calls `change` on each expression outside of subqueries and of those for which `is_skipped` holds, inner ones first.
-pub fn edit_outside(
+pub(crate) fn edit_outside(
     node: &mut impl VisitMut,
     is_skipped: &dyn Fn(&Expr) -> bool,
     change: &mut dyn FnMut(&mut Expr),
@@ -101,7 +104,7 @@ pub fn edit_outside(
 }
 
 /// Calls `change` on each expression of a `SELECT` and its `ORDER BY`, outside of subqueries.
-pub fn edit_clauses(
+pub(crate) fn edit_clauses(
     select: &mut Select,
     order_by: Option<&mut OrderBy>,
     change: &mut dyn FnMut(&mut Expr),
@@ -111,7 +114,7 @@ pub fn edit_clauses(
 }
 
 /// [`try_edit`] that also passes the tables of each subquery around a step. They hide outer tables of the same name.
-pub fn edit_with_inner_tables(
+pub(crate) fn edit_with_inner_tables(
     node: &mut impl VisitMut,
     mut change: impl FnMut(Step, &[Vec<String>]) -> Result<()>,
 ) -> Result<()> {

@@ -7,7 +7,7 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::grammar::Parsed;
 
-pub fn keyword(token: &Token) -> Keyword {
+pub(crate) fn keyword(token: &Token) -> Keyword {
     match token {
         Token::Word(word) => word.keyword,
         _ => Keyword::NoKeyword,
@@ -15,13 +15,13 @@ pub fn keyword(token: &Token) -> Keyword {
 }
 
 /// Whether a token is this word, without quotes and in any letter case.
-pub fn is_word(token: &TokenWithSpan, word: &str) -> bool {
+pub(crate) fn is_word(token: &TokenWithSpan, word: &str) -> bool {
     matches!(&token.token, Token::Word(found)
         if found.quote_style.is_none() && found.value.eq_ignore_ascii_case(word))
 }
 
 /// Takes these words, which are separated by spaces, if they all come next.
-pub fn consume_word(parser: &mut Parser, words: &str) -> bool {
+pub(crate) fn consume_word(parser: &mut Parser, words: &str) -> bool {
     let mut expected = words.split(' ').enumerate();
     if !expected.all(|(index, word)| is_word(parser.peek_nth_token_ref(index), word)) {
         return false;
@@ -31,7 +31,7 @@ pub fn consume_word(parser: &mut Parser, words: &str) -> bool {
 }
 
 /// Takes these words, or fails.
-pub fn expect_word(parser: &mut Parser, words: &str) -> Parsed<()> {
+pub(crate) fn expect_word(parser: &mut Parser, words: &str) -> Parsed<()> {
     if consume_word(parser, words) {
         return Ok(());
     }
@@ -39,7 +39,7 @@ pub fn expect_word(parser: &mut Parser, words: &str) -> Parsed<()> {
 }
 
 /// Parses a text in single quotes.
-pub fn string(parser: &mut Parser) -> Parsed<String> {
+pub(crate) fn string(parser: &mut Parser) -> Parsed<String> {
     let token = parser.next_token();
     match token.token {
         Token::SingleQuotedString(text) | Token::EscapedStringLiteral(text) => Ok(text),
@@ -48,7 +48,7 @@ pub fn string(parser: &mut Parser) -> Parsed<String> {
 }
 
 /// Parses names with dots between them.
-pub fn path(parser: &mut Parser) -> Parsed<Vec<Ident>> {
+pub(crate) fn path(parser: &mut Parser) -> Parsed<Vec<Ident>> {
     let mut names = vec![parser.parse_identifier()?];
     while parser.consume_token(&Token::Period) {
         names.push(parser.parse_identifier()?);
@@ -57,7 +57,7 @@ pub fn path(parser: &mut Parser) -> Parsed<Vec<Ident>> {
 }
 
 /// Parses items that are separated by commas, and may stand between parentheses.
-pub fn items<T>(
+pub(crate) fn items<T>(
     parser: &mut Parser,
     mut item: impl FnMut(&mut Parser) -> Parsed<T>,
 ) -> Parsed<Vec<T>> {

@@ -13,7 +13,7 @@ use crate::write::default_literal;
 use crate::write::fields::{self, Found, with_children};
 
 /// One change of the field at a path.
-pub enum ColumnChange {
+pub(crate) enum ColumnChange {
     /// Adds a field to the struct at `parent`, or to the table if that is empty.
     Add { parent: Vec<Ident>, field: NestedField, position: Position, if_not_exists: bool },
     /// Drops it.
@@ -33,14 +33,14 @@ pub enum ColumnChange {
 }
 
 /// Where a field goes among its siblings.
-pub enum Position {
+pub(crate) enum Position {
     First,
     After(Ident),
     Last,
 }
 
 /// A table's columns while they are edited.
-pub struct Columns {
+pub(crate) struct Columns {
     pub fields: Vec<NestedFieldRef>,
     pub last_id: i32,
     /// The fields that were added or renamed, with their names.
@@ -49,7 +49,7 @@ pub struct Columns {
 
 impl Columns {
     /// Applies one change.
-    pub fn apply(&mut self, change: &ColumnChange) -> Result<()> {
+    pub(crate) fn apply(&mut self, change: &ColumnChange) -> Result<()> {
         match change {
             ColumnChange::Add { parent, field, position, if_not_exists } => {
                 match self.add(parent, field, position) {
@@ -279,7 +279,7 @@ fn widened(field: &NestedField, wanted: &Type) -> Result<Option<NestedField>> {
 }
 
 /// Whether every engine reads a stored type as the other. The children of nested types are not compared.
-pub fn can_become(stored: &Type, wanted: &Type) -> bool {
+pub(crate) fn can_become(stored: &Type, wanted: &Type) -> bool {
     use PrimitiveType::{Decimal, Double, Float, Int, Long};
     match (stored, wanted) {
         (Type::Primitive(stored), Type::Primitive(wanted)) => match (stored, wanted) {

@@ -13,7 +13,7 @@ use crate::write::retries::Retries;
 
 /// What is sent to the catalog.
 #[derive(Default)]
-pub struct Commit {
+pub(crate) struct Commit {
     pub requirements: Vec<TableRequirement>,
     pub updates: Vec<TableUpdate>,
     /// Names that pass from one field to another, so that no file may be read by them any more.
@@ -25,7 +25,7 @@ pub struct Commit {
 }
 
 /// What became of a commit.
-pub enum Sent {
+pub(crate) enum Sent {
     Applied,
     /// It was not applied, because the table had changed.
     Conflict,
@@ -35,7 +35,7 @@ pub enum Sent {
 
 impl Commit {
     /// Adds what another commit for the same table does.
-    pub fn extend(&mut self, other: Commit) {
+    pub(crate) fn extend(&mut self, other: Commit) {
         self.requirements.extend(other.requirements);
         self.updates.extend(other.updates);
         self.reused_names.extend(other.reused_names);
@@ -44,7 +44,7 @@ impl Commit {
     }
 
     /// Requires that the schema, the partition spec and the sort order are still these. Each depends on the others.
-    pub fn assert_definition(&mut self, metadata: &TableMetadata) {
+    pub(crate) fn assert_definition(&mut self, metadata: &TableMetadata) {
         self.requirements.extend([
             TableRequirement::CurrentSchemaIdMatch {
                 current_schema_id: metadata.current_schema_id(),
@@ -65,18 +65,18 @@ impl Commit {
     }
 
     /// Requires that a branch or tag still has this snapshot, or does not exist.
-    pub fn assert_reference(&mut self, name: &str, snapshot_id: Option<i64>) {
+    pub(crate) fn assert_reference(&mut self, name: &str, snapshot_id: Option<i64>) {
         self.requirements
             .push(TableRequirement::RefSnapshotIdMatch { r#ref: name.to_owned(), snapshot_id });
     }
 
     /// Requires that no row has changed.
-    pub fn assert_current_snapshot(&mut self, table: &Table) {
+    pub(crate) fn assert_current_snapshot(&mut self, table: &Table) {
         self.assert_reference(MAIN_BRANCH, table.metadata.current_snapshot_id());
     }
 
     /// Makes a schema current, and adds it unless the table has its ID.
-    pub fn set_schema(&mut self, metadata: &TableMetadata, schema: &Schema) {
+    pub(crate) fn set_schema(&mut self, metadata: &TableMetadata, schema: &Schema) {
         let mut schema_id = schema.schema_id();
         if metadata.schema_by_id(schema_id).is_none() {
             self.updates.push(TableUpdate::AddSchema { schema: schema.clone() });
@@ -88,7 +88,7 @@ impl Commit {
     }
 
     /// Makes a partition spec the default, and adds it unless the table has its ID.
-    pub fn set_spec(&mut self, metadata: &TableMetadata, spec: &PartitionSpec) {
+    pub(crate) fn set_spec(&mut self, metadata: &TableMetadata, spec: &PartitionSpec) {
         let mut spec_id = spec.spec_id();
         if metadata.partition_spec_by_id(spec_id).is_none() {
             self.updates.push(TableUpdate::AddSpec { spec: spec.clone().into_unbound() });
@@ -100,7 +100,7 @@ impl Commit {
     }
 
     /// Sets properties, and removes those without a value.
-    pub fn change_properties(&mut self, changes: Vec<(String, Option<String>)>) {
+    pub(crate) fn change_properties(&mut self, changes: Vec<(String, Option<String>)>) {
         let (mut updates, mut removals) = (Vec::new(), Vec::new());
         for (key, value) in changes {
             match value {
@@ -119,7 +119,7 @@ impl Commit {
     }
 
     /// Sends the commit, which was planned for `table`. One without updates is not sent.
-    pub async fn send(&self, query: &Query, table: &Table) -> Sent {
+    pub(crate) async fn send(&self, query: &Query, table: &Table) -> Sent {
         if self.updates.is_empty() {
             return Sent::Applied;
         }

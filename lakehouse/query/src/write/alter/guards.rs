@@ -22,7 +22,7 @@ const VECTORS_API_PROPERTY: &str = "nilas.vectors.version";
 const VECTORS_API_COLUMNS: usize = 3;
 
 /// Fails for a table of the S3 Vectors API. `what` completes "it cannot ...".
-pub fn refuse_for_vectors_api(table: &Table, what: &str) -> Result<()> {
+pub(crate) fn refuse_for_vectors_api(table: &Table, what: &str) -> Result<()> {
     if !table.metadata.properties().contains_key(VECTORS_API_PROPERTY) {
         return Ok(());
     }
@@ -135,7 +135,7 @@ fn partition_sources(table: &Table, manifests: &[ManifestFile]) -> BTreeSet<i32>
 }
 
 /// Checks that files which were written for an earlier state of the table can still be appended.
-pub fn check_append(written: &Table, current: &Table) -> Result<()> {
+pub(crate) fn check_append(written: &Table, current: &Table) -> Result<()> {
     let (old, new) = (&written.metadata, &current.metadata);
     if old.current_schema_id() == new.current_schema_id() {
         return Ok(());

@@ -9,7 +9,7 @@ use crate::lakehouse::Table;
 use crate::write::partition_spec::{NextSpec, PartitionTerm};
 
 /// A change of the partition spec.
-pub enum PartitionChange {
+pub(crate) enum PartitionChange {
     /// Adds a field.
     Add(PartitionTerm),
     /// Drops a field.

@@ -15,7 +15,7 @@ use crate::scan::{self, NAME_MAPPING_PROPERTY, Version};
 use crate::write::branches::{ancestor_ids, commits_ahead};
 
 /// A tag or branch to create or move.
-pub struct Reference {
+pub(crate) struct Reference {
     /// Which of the two it is.
     pub kind: ReferenceKind,
     /// Its name.
@@ -30,7 +30,7 @@ pub struct Reference {
 
 /// Whether a reference can be written to.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ReferenceKind {
+pub(crate) enum ReferenceKind {
     Tag,
     Branch,
 }
@@ -46,7 +46,7 @@ impl ReferenceKind {
 
 /// What a statement does if its tag or branch exists.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Existing {
+pub(crate) enum Existing {
     /// `CREATE`.
     Refuse,
     /// `CREATE ... IF NOT EXISTS`.

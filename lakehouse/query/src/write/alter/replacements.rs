@@ -17,7 +17,7 @@ fn recorded(metadata: &TableMetadata) -> BTreeSet<i32> {
 }
 
 /// The change of the property for a replacement with the schema `next`, if there is one.
-pub fn record(metadata: &TableMetadata, next: &Schema) -> Option<(String, Option<String>)> {
+pub(crate) fn record(metadata: &TableMetadata, next: &Schema) -> Option<(String, Option<String>)> {
     metadata.snapshots().next()?;
     let (earlier, current) = (recorded(metadata), metadata.current_schema());
     let ids = next.field_id_to_fields().keys().copied();

@@ -39,7 +39,7 @@ pub(super) async fn plan(table: &Table, changes: &[ColumnChange]) -> Result<Comm
 }
 
 /// A schema with the ID that a catalog gives it: that of an equal one, or else the next.
-pub fn build(
+pub(crate) fn build(
     metadata: &TableMetadata,
     fields: Vec<NestedFieldRef>,
     mut identifiers: Vec<i32>,
@@ -60,7 +60,7 @@ pub fn build(
 }
 
 /// The name mapping for the next schema, and the settings of columns that it renames or drops.
-pub fn dependent_properties(
+pub(crate) fn dependent_properties(
     metadata: &TableMetadata,
     next: &Schema,
 ) -> Result<Vec<(String, Option<String>)>> {

@@ -24,7 +24,7 @@ const COMPRESSION: [&str; 2] = [
 ];
 
 /// Whether only Nilas itself sets a property.
-pub fn is_internal_property(key: &str) -> bool {
+pub(crate) fn is_internal_property(key: &str) -> bool {
     key.starts_with(OWN_PREFIX) && !key.starts_with(SETTING_PREFIX) && key != LOG_RETENTION
 }
 
@@ -56,7 +56,7 @@ pub(super) async fn plan(
 }
 
 /// Moves `format-version` from `changes` into the commit. Returns the version that the table will have.
-pub fn upgrade(
+pub(crate) fn upgrade(
     table: &Table,
     changes: &mut Vec<(String, Option<String>)>,
     commit: &mut Commit,
@@ -79,7 +79,7 @@ pub fn upgrade(
 }
 
 /// Checks only the changed properties, so that a table with several malformed ones can be corrected.
-pub fn check(
+pub(crate) fn check(
     query: &Query,
     table: &Table,
     schema: &Schema,

@@ -16,22 +16,22 @@ use parquet_58::file::writer::SerializedFileWriter;
 use parquet_58::schema::types::{Type, TypePtr};
 
 /// Up to this many primitive columns are open at once.
-pub const OPEN_COLUMNS_MAX: usize = 256;
+pub(crate) const OPEN_COLUMNS_MAX: usize = 256;
 /// An array without its values.
 const ARRAY_BYTES: usize = 256;
 /// What the file's footer and page indexes keep of one column of one row group.
-pub const FOOTER_COLUMN_BYTES: usize = 1024;
+pub(crate) const FOOTER_COLUMN_BYTES: usize = 1024;
 
 /// The rows of the open row group.
 #[derive(Default)]
-pub struct HeldRows {
+pub(crate) struct HeldRows {
     batches: Vec<RecordBatch>,
     pub bytes: usize,
 }
 
 impl HeldRows {
     /// `leaves` is the number of primitive columns.
-    pub fn push(&mut self, batch: &RecordBatch, leaves: usize) -> Result<()> {
+    pub(crate) fn push(&mut self, batch: &RecordBatch, leaves: usize) -> Result<()> {
         self.bytes += leaves * ARRAY_BYTES;
         for array in batch.columns() {
             // All arrays of a batch may share one buffer, so its capacity says nothing.
@@ -42,7 +42,7 @@ impl HeldRows {
     }
 
     /// Appends the rows to `file` as one row group.
-    pub fn encode(
+    pub(crate) fn encode(
         self,
         file: &mut SerializedFileWriter<Vec<u8>>,
         schema: &SchemaRef,

@@ -29,7 +29,7 @@ const SPANS_PER_RETENTION: i64 = 4;
 /// The keys of consecutive snapshots.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct Segment {
+pub(crate) struct Segment {
     #[serde(skip)]
     property: String,
     lineage: String,
@@ -48,7 +48,7 @@ pub struct Segment {
 }
 
 /// What the segments say about a key.
-pub enum Archived {
+pub(crate) enum Archived {
     Absent,
     Committed(Record),
     /// A rollback may have undone the commit with this snapshot ID.
@@ -56,7 +56,7 @@ pub enum Archived {
 }
 
 /// Oldest first.
-pub fn segments(metadata: &TableMetadata) -> Result<Vec<Segment>> {
+pub(crate) fn segments(metadata: &TableMetadata) -> Result<Vec<Segment>> {
     let mut segments = Vec::new();
     for (property, value) in metadata.properties() {
         if property.starts_with(EXPIRED_KEYS_PREFIX) {
@@ -82,7 +82,7 @@ fn is_linked(segment: &Segment, all: &[Segment], oldest: &Snapshot) -> bool {
 }
 
 /// Looks for a key in the history before `oldest`, the first snapshot that `main` retains.
-pub async fn find(table: &Table, key: &str, oldest: &Snapshot) -> Result<Archived> {
+pub(crate) async fn find(table: &Table, key: &str, oldest: &Snapshot) -> Result<Archived> {
     let (all, hash) = (segments(&table.metadata)?, records::hash(key));
     let searches: Vec<_> = all.iter().map(|it| it.find(table, hash)).collect();
     let records = try_join_all(searches).await?;
@@ -102,7 +102,7 @@ pub async fn find(table: &Table, key: &str, oldest: &Snapshot) -> Result<Archive
 
 /// Adds the keys that `expired` takes from `main` to a commit, and removes the segments from before `cutoff_ms`.
 /// Returns the files that the table no longer needs afterwards, with their sizes.
-pub async fn update(
+pub(crate) async fn update(
     table: &Table,
     expired: &Expired,
     cutoff_ms: i64,

@@ -10,20 +10,20 @@ use super::{DIGEST, ROWS};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::Table;
 
-pub const RECORD_BYTES: usize = 64;
+pub(crate) const RECORD_BYTES: usize = 64;
 /// What a lookup reads at once. Hashes are uniform, so its first guess is rarely off by more than one block.
 const BLOCK_RECORDS: usize = 1024;
 
 /// Orders the snapshots of one history: the sequence number, which format version 1 lacks, and the time.
-pub type Position = (i64, i64);
+pub(crate) type Position = (i64, i64);
 
-pub fn position(snapshot: &Snapshot) -> Position {
+pub(crate) fn position(snapshot: &Snapshot) -> Position {
     (snapshot.sequence_number(), snapshot.timestamp_ms())
 }
 
 /// One commit with an idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Record {
+pub(crate) struct Record {
     pub hash: u128,
     pub digest: u128,
     pub position: Position,
@@ -31,18 +31,18 @@ pub struct Record {
     pub rows: i64,
 }
 
-pub fn hash(key: &str) -> u128 {
+pub(crate) fn hash(key: &str) -> u128 {
     shortened(&Sha256::digest(key))
 }
 
 /// The first 16 bytes, or 0 if there are fewer.
-pub fn shortened(digest: &[u8]) -> u128 {
+pub(crate) fn shortened(digest: &[u8]) -> u128 {
     digest.first_chunk().map_or(0, |bytes| u128::from_be_bytes(*bytes))
 }
 
 impl Record {
     /// None for a commit without a key.
-    pub fn of(snapshot: &Snapshot) -> Option<Self> {
+    pub(crate) fn of(snapshot: &Snapshot) -> Option<Self> {
         let summary = &snapshot.summary().additional_properties;
         let digest = summary.get(DIGEST).and_then(|text| hex::decode(text).ok());
         Some(Self {
@@ -56,7 +56,7 @@ impl Record {
 }
 
 /// The file with the latest record of each key.
-pub fn encode(mut records: Vec<Record>) -> Vec<u8> {
+pub(crate) fn encode(mut records: Vec<Record>) -> Vec<u8> {
     records.sort_unstable_by_key(|it| (it.hash, std::cmp::Reverse(it.position)));
     records.dedup_by_key(|it| it.hash);
     let mut file = Vec::with_capacity(records.len() * RECORD_BYTES);
@@ -87,14 +87,24 @@ fn decode(bytes: &[u8]) -> Option<Vec<Record>> {
 }
 
 /// The records from `start` to `end`.
-pub async fn read(table: &Table, file: &str, start: usize, end: usize) -> Result<Vec<Record>> {
+pub(crate) async fn read(
+    table: &Table,
+    file: &str,
+    start: usize,
+    end: usize,
+) -> Result<Vec<Record>> {
     let offset = |index: usize| index.saturating_mul(RECORD_BYTES) as u64;
     let bytes = table.read(file, Some(offset(start)..offset(end))).await?;
     decode(&bytes).ok_or_else(|| ErrorKind::Internal.error(format!("the file {file} is damaged")))
 }
 
 /// Searches a file of `count` records.
-pub async fn find(table: &Table, file: &str, count: usize, hash: u128) -> Result<Option<Record>> {
+pub(crate) async fn find(
+    table: &Table,
+    file: &str,
+    count: usize,
+    hash: u128,
+) -> Result<Option<Record>> {
     table.permit(file)?;
     let mut blocks = 0..count.div_ceil(BLOCK_RECORDS);
     let guess = (((hash >> 64) * count as u128) >> 64) as usize / BLOCK_RECORDS;

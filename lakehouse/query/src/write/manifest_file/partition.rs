@@ -24,7 +24,7 @@ struct Column {
 
 impl Tuples {
     /// Gives each field the newest type that all of its values can have.
-    pub fn new(table: &Table, spec: &PartitionSpec, tuples: &[&Struct]) -> Result<Self> {
+    pub(crate) fn new(table: &Table, spec: &PartitionSpec, tuples: &[&Struct]) -> Result<Self> {
         let mut columns: Vec<Column> = Vec::new();
         for (index, field) in spec.fields().iter().enumerate() {
             let convert = |primitive: &PrimitiveType| {
@@ -54,12 +54,12 @@ impl Tuples {
     }
 
     /// The spec for the manifest's header. Its names are escaped too, for readers that match the two by name.
-    pub fn header(&self) -> Value {
+    pub(crate) fn header(&self) -> Value {
         json!(self.0.iter().map(|column| &column.field).collect::<Vec<_>>())
     }
 
     /// The Avro type of a tuple.
-    pub fn schema(&self) -> Result<String> {
+    pub(crate) fn schema(&self) -> Result<String> {
         let mut fields = Vec::new();
         for Column { field, primitive, .. } in &self.0 {
             let avro_type = primitive_type(primitive, field.field_id)?;
@@ -69,7 +69,7 @@ impl Tuples {
     }
 
     /// Encodes the tuple of the entry at `index`.
-    pub fn encode(&self, index: usize, output: &mut Encoder) -> Result<()> {
+    pub(crate) fn encode(&self, index: usize, output: &mut Encoder) -> Result<()> {
         for column in &self.0 {
             let value = column.values[index].as_ref();
             output.long(value.is_some().into());
@@ -81,7 +81,7 @@ impl Tuples {
     }
 
     /// Readers order UUIDs differently, so a manifest with such values gets no summaries.
-    pub fn summaries(&self) -> Option<Vec<FieldSummary>> {
+    pub(crate) fn summaries(&self) -> Option<Vec<FieldSummary>> {
         let has_order = |column: &Column| column.primitive != PrimitiveType::Uuid;
         self.0.iter().map(|column| has_order(column).then(|| column.summary())).collect()
     }

@@ -5,22 +5,22 @@ use iceberg::spec::TableMetadata;
 
 use crate::error::{ErrorKind, Result};
 
-pub const SNAPSHOTS_MAX: &str = "nilas.maintenance.max-snapshots";
+pub(crate) const SNAPSHOTS_MAX: &str = "nilas.maintenance.max-snapshots";
 const SNAPSHOT_AGE_MIN: &str = "nilas.maintenance.min-snapshot-age-ms";
 const DELETE_AFTER: &str = "nilas.maintenance.delete-after-ms";
 const ORPHAN_AGE: &str = "nilas.maintenance.orphan-age-ms";
-pub const WRITER_IDLE_MAX: &str = "nilas.maintenance.max-writer-idle-ms";
+pub(crate) const WRITER_IDLE_MAX: &str = "nilas.maintenance.max-writer-idle-ms";
 /// The properties that hold milliseconds.
-pub const PERIODS: [&str; 4] = [SNAPSHOT_AGE_MIN, DELETE_AFTER, ORPHAN_AGE, WRITER_IDLE_MAX];
+pub(crate) const PERIODS: [&str; 4] = [SNAPSHOT_AGE_MIN, DELETE_AFTER, ORPHAN_AGE, WRITER_IDLE_MAX];
 const SNAPSHOT_AGE_MAX: &str = "history.expire.max-snapshot-age-ms";
 
 const HOUR_MS: i64 = 3_600_000;
-pub const DAY_MS: i64 = 24 * HOUR_MS;
+pub(crate) const DAY_MS: i64 = 24 * HOUR_MS;
 const SNAPSHOTS_MAX_DEFAULT: usize = 1000;
 
 /// What a table's properties say.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Policy {
+pub(crate) struct Policy {
     /// The table's retention, which a branch can override.
     pub snapshots: Limits,
     pub reference_age_max_ms: i64,
@@ -36,14 +36,14 @@ pub struct Policy {
 
 /// The retention of one branch.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
+pub(crate) struct Limits {
     pub age_max_ms: i64,
     pub count_min: usize,
     pub count_max: usize,
 }
 
 impl Policy {
-    pub fn of(metadata: &TableMetadata) -> Result<Self> {
+    pub(crate) fn of(metadata: &TableMetadata) -> Result<Self> {
         let number = |name: &str| -> Result<Option<i64>> {
             let Some(text) = metadata.properties().get(name) else { return Ok(None) };
             match text.parse::<i64>() {
@@ -84,7 +84,7 @@ impl Policy {
     }
 
     /// The limits of a branch with these settings of its own.
-    pub fn of_branch(&self, count_min: Option<i32>, age_max_ms: Option<i64>) -> Limits {
+    pub(crate) fn of_branch(&self, count_min: Option<i32>, age_max_ms: Option<i64>) -> Limits {
         let mut limits = self.snapshots;
         if let Some(count_min) = count_min {
             limits.count_min = count_min as usize;

@@ -12,7 +12,7 @@ const KAFKA_OFFSETS_PREFIX: &str = "kafka.connect.offsets.";
 const SPARK_QUERY: &str = "spark.sql.streaming.queryId";
 
 /// The last commit of a streaming writer on one branch.
-pub struct Marker {
+pub(crate) struct Marker {
     /// The writer, as messages name it.
     pub writer: String,
     /// The snapshot's distance from the head.
@@ -23,7 +23,11 @@ pub struct Marker {
 }
 
 /// The markers in a branch's history, which starts with its head.
-pub fn markers(history: &[&Snapshot], idle_max_ms: i64, snapshot_age_max_ms: i64) -> Vec<Marker> {
+pub(crate) fn markers(
+    history: &[&Snapshot],
+    idle_max_ms: i64,
+    snapshot_age_max_ms: i64,
+) -> Vec<Marker> {
     let (mut writers, mut operators) = (HashSet::default(), HashSet::default());
     let mut markers = Vec::new();
     for (index, snapshot) in history.iter().enumerate() {

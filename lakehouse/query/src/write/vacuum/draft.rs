@@ -11,7 +11,7 @@ use crate::write::random_uuid;
 use crate::write::uncommitted::Uncommitted;
 
 #[derive(Default)]
-pub struct Draft {
+pub(crate) struct Draft {
     files: Vec<(String, Vec<u8>)>,
     pub(super) set: Vec<(String, String)>,
     removed: Vec<String>,
@@ -19,17 +19,22 @@ pub struct Draft {
 
 impl Draft {
     /// Returns the location that the file will have.
-    pub fn add_file(&mut self, table: &Table, extension: &str, content: Vec<u8>) -> Result<String> {
+    pub(crate) fn add_file(
+        &mut self,
+        table: &Table,
+        extension: &str,
+        content: Vec<u8>,
+    ) -> Result<String> {
         let location = maintenance_file(table, &format!("{}.{extension}", random_uuid()?));
         self.files.push((location.clone(), content));
         Ok(location)
     }
 
-    pub fn set_property(&mut self, name: String, value: String) {
+    pub(crate) fn set_property(&mut self, name: String, value: String) {
         self.set.push((name, value));
     }
 
-    pub fn remove_property(&mut self, name: String) {
+    pub(crate) fn remove_property(&mut self, name: String) {
         self.removed.push(name);
     }
 

@@ -29,7 +29,7 @@ const WALKED_SNAPSHOTS_MAX: usize = 10_000;
 
 /// Which files of the expired snapshots are listed for deletion.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Listed {
+pub(crate) enum Listed {
     Nothing,
     /// Those that [`Folders::is_disposable`] accepts.
     Disposable,
@@ -37,7 +37,7 @@ pub enum Listed {
 }
 
 /// One commit that expires snapshots.
-pub struct Expiry {
+pub(crate) struct Expiry {
     pub expired: Expired,
     pub files: Files,
     draft: Draft,
@@ -47,7 +47,7 @@ pub struct Expiry {
 }
 
 /// Expires what is due, and updates `table`. Returns what was committed.
-pub async fn run(
+pub(crate) async fn run(
     query: &Query,
     table: &mut Arc<Table>,
     rules: Rules,
@@ -74,7 +74,7 @@ pub async fn run(
 
 impl Expiry {
     /// Writes nothing. None if nothing has expired.
-    pub async fn plan(
+    pub(crate) async fn plan(
         query: &Query,
         table: &Table,
         rules: Rules,
@@ -98,7 +98,7 @@ impl Expiry {
     }
 
     /// The files, if the storage or the catalog has not kept their lists. `table` is from after the commit.
-    pub fn into_unlisted(self, table: &Table) -> Option<Files> {
+    pub(crate) fn into_unlisted(self, table: &Table) -> Option<Files> {
         let is_listed =
             table.is_in_built_in_catalog() || self.has_lists && self.draft.is_applied(table);
         (!is_listed).then_some(self.files)

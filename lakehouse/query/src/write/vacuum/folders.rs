@@ -22,16 +22,16 @@ const METADATA_ENDINGS: [&str; 2] = [".metadata.json", ".metadata.json.gz"];
 const LOOKUPS_IN_FLIGHT_MAX: usize = 32;
 
 /// The location of one of the files that maintenance keeps with a table.
-pub fn maintenance_file(table: &Table, name: &str) -> String {
+pub(crate) fn maintenance_file(table: &Table, name: &str) -> String {
     format!("{}/{MAINTENANCE_FOLDER}{name}", table.metadata.location().trim_end_matches('/'))
 }
 
-pub fn is_metadata_json(path: &Path) -> bool {
+pub(crate) fn is_metadata_json(path: &Path) -> bool {
     has_ending(path.as_ref(), &METADATA_ENDINGS)
 }
 
 /// The folders of a table.
-pub struct Folders {
+pub(crate) struct Folders {
     pub location: String,
     /// Those in its properties, if the catalog lets no two tables share one.
     others: Vec<String>,
@@ -40,7 +40,7 @@ pub struct Folders {
 }
 
 impl Folders {
-    pub fn of(table: &Table) -> Result<Self> {
+    pub(crate) fn of(table: &Table) -> Result<Self> {
         let metadata = &table.metadata;
         let location = format!("{}/", table.path(metadata.location())?);
         let named = FOLDER_PROPERTIES.iter().filter_map(|name| metadata.properties().get(*name));
@@ -55,16 +55,16 @@ impl Folders {
         })
     }
 
-    pub fn is_in_location(&self, path: &Path) -> bool {
+    pub(crate) fn is_in_location(&self, path: &Path) -> bool {
         path.as_ref().starts_with(&self.location)
     }
 
-    pub fn contains(&self, path: &Path) -> bool {
+    pub(crate) fn contains(&self, path: &Path) -> bool {
         self.is_in_location(path) || self.others.iter().any(|it| path.as_ref().starts_with(it))
     }
 
     /// Whether a file is of a kind that tables have, and lies where the location has that kind.
-    pub fn is_known_kind(&self, path: &Path) -> bool {
+    pub(crate) fn is_known_kind(&self, path: &Path) -> bool {
         let Some(within) = path.as_ref().strip_prefix(&self.location) else { return false };
         if let Some(name) = within.strip_prefix(MAINTENANCE_FOLDER) {
             return has_ending(name, &MAINTENANCE_ENDINGS);
@@ -82,14 +82,14 @@ impl Folders {
 
     /// Whether a file of an expired snapshot may be deleted without anyone having asked. `add_files` may have brought it
     /// from a part of the location in which the table writes nothing.
-    pub fn is_disposable(&self, path: &Path) -> bool {
+    pub(crate) fn is_disposable(&self, path: &Path) -> bool {
         let is_in_other = self.others.iter().any(|it| path.as_ref().starts_with(it));
         self.is_known_kind(path) || (is_in_other && has_ending(path.as_ref(), &TABLE_ENDINGS))
     }
 
     /// Whether a file of a known kind is the table's, although no snapshot names it. A metadata file says whose it is,
     /// and is read before it is deleted.
-    pub fn is_provably_own(&self, path: &Path) -> bool {
+    pub(crate) fn is_provably_own(&self, path: &Path) -> bool {
         let within = path.as_ref().strip_prefix(&self.location);
         self.prior_content(path) == PriorContent::Empty
             || within.is_some_and(|it| it.starts_with(MAINTENANCE_FOLDER))
@@ -97,12 +97,16 @@ impl Folders {
     }
 
     /// Whether a file was in its folder before the table.
-    pub fn had_file(&self, path: &Path, modified_ms: i64) -> bool {
+    pub(crate) fn had_file(&self, path: &Path, modified_ms: i64) -> bool {
         self.prior_content(path).had_file(modified_ms)
     }
 
     /// Takes those out of `files` that were in their folder before the table. It sends requests only if there are any.
-    pub async fn spare_earlier_files(&self, table: &Table, files: &mut Vec<File>) -> Result<()> {
+    pub(crate) async fn spare_earlier_files(
+        &self,
+        table: &Table,
+        files: &mut Vec<File>,
+    ) -> Result<()> {
         let mut may_go = Vec::new();
         for some in files.chunks(LOOKUPS_IN_FLIGHT_MAX) {
             let lookups = Vec::from_iter(some.iter().map(|it| self.is_later(table, &it.path)));

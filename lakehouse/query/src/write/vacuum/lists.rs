@@ -20,31 +20,31 @@ use crate::write::uncommitted::{Uncommitted, delete_files};
 use crate::write::{random_uuid, update_metadata};
 
 /// The deletion of this many is recorded at once, well within a query's time limit.
-pub const FILES_PER_LIST_MAX: usize = 10_000;
+pub(crate) const FILES_PER_LIST_MAX: usize = 10_000;
 const LIST_BYTES_MAX: u64 = 64 << 20;
 /// How the name of a list of orphans ends.
 const ORPHANS_EXTENSION: &str = "orphans.deletions";
 
 /// A file that may be deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct File {
+pub(crate) struct File {
     pub path: Path,
     /// 0 if it is unknown, as for a manifest list.
     pub bytes: u64,
 }
 
 /// Files, charged to a query's memory.
-pub struct Files {
+pub(crate) struct Files {
     pub all: Vec<File>,
     memory: MemoryReservation,
 }
 
 impl Files {
-    pub fn new(query: &Query) -> Self {
+    pub(crate) fn new(query: &Query) -> Self {
         Self { all: Vec::new(), memory: reservation(query, "files to delete") }
     }
 
-    pub fn push(&mut self, file: File) -> Result<()> {
+    pub(crate) fn push(&mut self, file: File) -> Result<()> {
         // The text is also needed for a list.
         self.memory.try_grow(MEMBER_BYTES + 2 * file.path.as_ref().len())?;
         self.all.push(file);
@@ -53,7 +53,7 @@ impl Files {
 }
 
 /// A stored list.
-pub struct List {
+pub(crate) struct List {
     property: String,
     pub location: String,
     pub listed_ms: i64,
@@ -63,14 +63,14 @@ pub struct List {
 
 /// What has been deleted.
 #[derive(Clone, Copy, Default)]
-pub struct Deleted {
+pub(crate) struct Deleted {
     pub files: u64,
     pub bytes: u64,
 }
 
 /// Why files are deleted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Cause {
+pub(crate) enum Cause {
     Expiry,
     Orphan,
     OldMetadata,
@@ -91,7 +91,7 @@ impl Cause {
 
 impl Deleted {
     /// Records files in the journal, deletes them, and counts them.
-    pub async fn delete(
+    pub(crate) async fn delete(
         &mut self,
         query: &Query,
         table: &Table,
@@ -117,7 +117,7 @@ fn total_bytes(files: &[File]) -> u64 {
 }
 
 /// The table's lists, oldest first.
-pub fn registered(table: &Table) -> Vec<List> {
+pub(crate) fn registered(table: &Table) -> Vec<List> {
     let properties = table.metadata.properties().iter();
     let mut lists: Vec<_> = properties.filter_map(|(name, it)| List::parse(name, it)).collect();
     lists.sort_by_key(|it| it.listed_ms);
@@ -126,7 +126,7 @@ pub fn registered(table: &Table) -> Vec<List> {
 
 /// Writes lists with `files`, and adds them to a commit. The result removes them again, unless it is protected.
 /// None if the storage refuses them: the table buckets of some catalogs accept only Iceberg's own kinds of file.
-pub async fn stage(
+pub(crate) async fn stage(
     query: &Query,
     table: &Table,
     files: &[File],
@@ -152,7 +152,11 @@ pub async fn stage(
 }
 
 /// Commits lists with the orphans `files`, and updates `table`. Returns whether it has them.
-pub async fn register(query: &Query, table: &mut Arc<Table>, files: &[File]) -> Result<bool> {
+pub(crate) async fn register(
+    query: &Query,
+    table: &mut Arc<Table>,
+    files: &[File],
+) -> Result<bool> {
     let mut draft = Draft::default();
     let Some(mut staged) = stage(query, table, files, Cause::Orphan, &mut draft).await? else {
         return Ok(false);
@@ -172,7 +176,7 @@ async fn commit(query: &Query, table: &Arc<Table>, draft: &Draft) -> Result<Arc<
 
 /// Deletes the files of the first `lists`, about as many as one list can have, and then those lists.
 /// `used` must be complete for a version of the table that has them. Returns the table as it is afterwards.
-pub async fn carry_out_some(
+pub(crate) async fn carry_out_some(
     query: &Query,
     table: &Arc<Table>,
     lists: &mut Vec<List>,
@@ -215,7 +219,7 @@ impl List {
     }
 
     /// Its files in the table's folders. A list that is missing, or is another table's, has none.
-    pub async fn read(&self, table: &Table, folders: &Folders) -> Result<Vec<File>> {
+    pub(crate) async fn read(&self, table: &Table, folders: &Folders) -> Result<Vec<File>> {
         let Some(path) = self.own_path(table, folders) else { return Ok(Vec::new()) };
         let content = match table.store().get(&path).await {
             Err(object_store::Error::NotFound { .. }) => return Ok(Vec::new()),

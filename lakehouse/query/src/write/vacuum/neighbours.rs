@@ -26,7 +26,7 @@ const JSON_BYTES_MAX: u64 = 16 << 20;
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// The metadata files in a table's location that are not in its log.
-pub struct Neighbours {
+pub(crate) struct Neighbours {
     metadata_folder: String,
     version: Option<u64>,
     /// The folders of the tables within the location.
@@ -42,7 +42,7 @@ pub struct Neighbours {
 }
 
 impl Neighbours {
-    pub fn new(table: &Table, folders: &Folders) -> Self {
+    pub(crate) fn new(table: &Table, folders: &Folders) -> Self {
         Self {
             metadata_folder: format!("{}metadata", folders.location),
             version: version(&table.metadata_location),
@@ -54,7 +54,7 @@ impl Neighbours {
         }
     }
 
-    pub fn add(&mut self, file: File, written_ms: i64, is_old: bool) {
+    pub(crate) fn add(&mut self, file: File, written_ms: i64, is_old: bool) {
         let folder = file.path.as_ref().rsplit_once('/').map_or("", |(folder, _)| folder);
         if folder != self.metadata_folder {
             self.nested.insert(format!("{}/", folder.strip_suffix("/metadata").unwrap_or(folder)));
@@ -75,7 +75,7 @@ impl Neighbours {
         }
     }
 
-    pub fn is_in_nested_table(&self, path: &Path) -> bool {
+    pub(crate) fn is_in_nested_table(&self, path: &Path) -> bool {
         let text: &str = path.as_ref();
         text.match_indices('/').any(|(end, _)| self.nested.contains(&text[..=end]))
     }
@@ -86,7 +86,7 @@ impl Neighbours {
     }
 
     /// Describes the evidence that another table has the same location.
-    pub async fn find_other_table(&self, table: &Table) -> Result<Option<String>> {
+    pub(crate) async fn find_other_table(&self, table: &Table) -> Result<Option<String>> {
         let files = self.files();
         let check = move |file: File| async move {
             let uuid = format!("\"{}\"", table.metadata.uuid());
@@ -106,7 +106,7 @@ impl Neighbours {
     }
 
     /// `current` was loaded after the listing. A commit that has failed, or is in flight, is one version ahead of it.
-    pub fn check_versions(&self, current: &Table) -> Result<()> {
+    pub(crate) fn check_versions(&self, current: &Table) -> Result<()> {
         match (&self.latest, version(&current.metadata_location)) {
             (Some((latest, path)), Some(known)) if latest.saturating_sub(known) > 1 => {
                 Err(ErrorKind::Internal.error(format!(
@@ -122,7 +122,7 @@ impl Neighbours {
 
     /// Commits, also those of maintenance, catch up with the numbers of later versions. Those then show as a file that
     /// the log of the surveyed `table` skips, and that another file continues, as none does after a failed commit.
-    pub async fn check_forks(&self, table: &Table) -> Result<()> {
+    pub(crate) async fn check_forks(&self, table: &Table) -> Result<()> {
         let oldest =
             table.metadata.metadata_log().first().and_then(|it| version(&it.metadata_file));
         let (Some(oldest), Some(newest)) = (oldest, self.version) else { return Ok(()) };

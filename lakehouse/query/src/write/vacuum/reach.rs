@@ -19,20 +19,20 @@ use crate::write::memory::reservation;
 use crate::write::{manifests, reload};
 
 /// An estimate for a member of a set, apart from its text.
-pub const MEMBER_BYTES: usize = 32;
+pub(crate) const MEMBER_BYTES: usize = 32;
 const LISTS_IN_FLIGHT_MAX: usize = 16;
 /// How often a walk starts again because another process has expired its snapshots.
-pub const RESTARTS_MAX: usize = 8;
+pub(crate) const RESTARTS_MAX: usize = 8;
 
 /// Called once for each reachable file.
-pub type Found<'a> = &'a mut (dyn FnMut(File) -> Result<()> + Send);
+pub(crate) type Found<'a> = &'a mut (dyn FnMut(File) -> Result<()> + Send);
 
-pub fn fingerprint(path: &Path) -> u64 {
+pub(crate) fn fingerprint(path: &Path) -> u64 {
     foldhash::quality::FixedState::default().hash_one(path)
 }
 
 /// The files that have been reached so far.
-pub struct Reach {
+pub(crate) struct Reach {
     files: HashSet<u64>,
     /// The manifest lists and manifests that have been read.
     opened: HashSet<String>,
@@ -44,7 +44,7 @@ pub struct Reach {
 }
 
 impl Reach {
-    pub fn new(query: &Query) -> Self {
+    pub(crate) fn new(query: &Query) -> Self {
         Self {
             files: HashSet::default(),
             opened: HashSet::default(),
@@ -56,7 +56,11 @@ impl Reach {
 
     /// All that `table` uses; `found` is called for its snapshots' files. The table is replaced by a later version if
     /// another process deletes some of them meanwhile.
-    pub async fn of(query: &Query, table: &mut Arc<Table>, found: Found<'_>) -> Result<Self> {
+    pub(crate) async fn of(
+        query: &Query,
+        table: &mut Arc<Table>,
+        found: Found<'_>,
+    ) -> Result<Self> {
         let mut restarts = 0;
         loop {
             let mut reach = Self::new(query);
@@ -73,12 +77,12 @@ impl Reach {
         }
     }
 
-    pub fn contains(&self, path: &Path) -> bool {
+    pub(crate) fn contains(&self, path: &Path) -> bool {
         self.files.contains(&fingerprint(path))
     }
 
     /// Returns whether the file is new.
-    pub fn insert(&mut self, path: &Path) -> Result<bool> {
+    pub(crate) fn insert(&mut self, path: &Path) -> Result<bool> {
         let is_new = self.files.insert(fingerprint(path));
         if is_new {
             self.memory.try_grow(MEMBER_BYTES)?;
@@ -86,7 +90,7 @@ impl Reach {
         Ok(is_new)
     }
 
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         table: &Table,
         location: &str,
@@ -104,7 +108,7 @@ impl Reach {
     }
 
     /// Adds the files that the metadata names outside its snapshots.
-    pub fn add_named(&mut self, table: &Table, found: Found<'_>) -> Result<()> {
+    pub(crate) fn add_named(&mut self, table: &Table, found: Found<'_>) -> Result<()> {
         let metadata = &table.metadata;
         let mut named = vec![table.metadata_location.clone()];
         named.extend(metadata.metadata_log().iter().map(|it| it.metadata_file.clone()));
@@ -117,7 +121,7 @@ impl Reach {
     }
 
     /// Adds the statistics files of the snapshots with the chosen IDs.
-    pub fn add_statistics(
+    pub(crate) fn add_statistics(
         &mut self,
         table: &Table,
         is_chosen: &dyn Fn(i64) -> bool,
@@ -134,7 +138,7 @@ impl Reach {
     }
 
     /// Adds the manifest lists, manifests, data files and delete files of snapshots.
-    pub async fn add_snapshots(
+    pub(crate) async fn add_snapshots(
         &mut self,
         table: &Table,
         mut snapshots: Vec<SnapshotRef>,
@@ -180,12 +184,12 @@ impl Reach {
     }
 }
 
-pub fn is_damage(error: &QueryError) -> bool {
+pub(crate) fn is_damage(error: &QueryError) -> bool {
     matches!(error.kind, ErrorKind::NotFound | ErrorKind::Internal)
 }
 
 /// The current table, if it has lost snapshots, which can explain the `error` of a walk.
-pub async fn after_other_expiry(
+pub(crate) async fn after_other_expiry(
     query: &Query,
     old: &Table,
     error: QueryError,

@@ -24,7 +24,7 @@ const ORPHANS_MAX: usize = 100_000;
 
 /// Which unused files count as orphans.
 #[derive(Clone, Copy)]
-pub struct Criteria {
+pub(crate) struct Criteria {
     /// Only those that were written before this time.
     pub files_before_ms: i64,
     pub metadata_before_ms: i64,
@@ -33,10 +33,10 @@ pub struct Criteria {
 }
 
 impl Criteria {
-    pub const NOTHING: Self =
+    pub(crate) const NOTHING: Self =
         Self { files_before_ms: i64::MIN, metadata_before_ms: i64::MIN, is_automatic: true };
 
-    pub fn of(table: &Table, rules: Rules) -> Result<Self> {
+    pub(crate) fn of(table: &Table, rules: Rules) -> Result<Self> {
         let Rules { now_ms, is_automatic, .. } = rules;
         let age_ms = Policy::of(&table.metadata)?.orphan_age_ms;
         // A stopped streaming writer commits the files of its last checkpoints when it resumes.
@@ -56,7 +56,7 @@ impl Criteria {
 }
 
 /// What a table's location holds.
-pub struct Survey {
+pub(crate) struct Survey {
     /// The version that was compared.
     pub table: Arc<Table>,
     pub used: Reach,
@@ -74,7 +74,11 @@ pub struct Survey {
 
 impl Survey {
     /// Fails if no file of the table may be deleted.
-    pub async fn take(query: &Query, mut table: Arc<Table>, criteria: Criteria) -> Result<Self> {
+    pub(crate) async fn take(
+        query: &Query,
+        mut table: Arc<Table>,
+        criteria: Criteria,
+    ) -> Result<Self> {
         let (folders, mut unseen) = (Folders::of(&table)?, HashSet::default());
         let mut expect = |file: File| -> Result<()> {
             if folders.is_in_location(&file.path) {

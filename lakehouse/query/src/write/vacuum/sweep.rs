@@ -28,7 +28,7 @@ const FILES_PER_SWEEP_MAX: u64 = 3 * FILES_PER_LIST_MAX as u64;
 /// What the last sweep has found.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
-pub struct LastSweep {
+pub(crate) struct LastSweep {
     started_ms: i64,
     newest_unused_ms: Option<i64>,
     is_partial: bool,
@@ -37,7 +37,7 @@ pub struct LastSweep {
 }
 
 impl LastSweep {
-    pub async fn read(table: &Table, now_ms: i64) -> Result<Self> {
+    pub(crate) async fn read(table: &Table, now_ms: i64) -> Result<Self> {
         let path = table.path(&maintenance_file(table, STATE_FILE))?;
         let content = match table.store().get(&path).await {
             Err(object_store::Error::NotFound { .. }) => return Ok(Self::default()),
@@ -50,7 +50,7 @@ impl LastSweep {
     }
 
     /// When the next sweep is due.
-    pub fn next_ms(&self, table: &Table, policy: &Policy) -> i64 {
+    pub(crate) fn next_ms(&self, table: &Table, policy: &Policy) -> i64 {
         let Policy { delete_after_ms, orphan_age_ms, .. } = *policy;
         let after = |pause_ms: i64| self.started_ms.saturating_add(pause_ms);
         if self.is_partial {
@@ -74,7 +74,7 @@ impl LastSweep {
 }
 
 /// Sweeps, and updates `table`. Damage is no error here, but the result's `problem`.
-pub async fn run(
+pub(crate) async fn run(
     query: &Query,
     table: &mut Arc<Table>,
     criteria: Criteria,

@@ -8,6 +8,7 @@ use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 
 use super::*;
+use crate::vector::metric::InvalidVector;
 use crate::vector::metric::Scorer;
 
 fn exact_search(table: &Table, query: &[f32], k: usize) -> Vec<Hit> {

@@ -16,7 +16,7 @@ use super::user::User;
 const ATTEMPT_TIME_MAX: Duration = Duration::from_secs(70);
 
 /// A clone, and its reference model.
-pub struct Cloned {
+pub(crate) struct Cloned {
     name: String,
     pub snapshot: String,
     disk: Disk,
@@ -25,7 +25,7 @@ pub struct Cloned {
 }
 
 impl User {
-    pub async fn work_on_clone(&mut self) {
+    pub(crate) async fn work_on_clone(&mut self) {
         if self.snapshots.is_empty() {
             self.take_snapshot().await;
         }
@@ -101,7 +101,7 @@ impl User {
     }
 
     /// Checks that the bucket has all objects of the clone, if there is one, and deletes it.
-    pub async fn delete_clone(&mut self) {
+    pub(crate) async fn delete_clone(&mut self) {
         let Some(Cloned { name, .. }) = self.clone.take() else { return };
         self.read_bucket(&name).await;
         let deleting = async |blocks: &Blocks, _: &str| unless_gone(blocks.delete(&name).await);

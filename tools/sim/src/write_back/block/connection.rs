@@ -19,36 +19,40 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// A request with its payload.
 #[derive(Clone)]
-pub struct Operation {
+pub(crate) struct Operation {
     pub request: Request,
     pub payload: Bytes,
 }
 
 impl Operation {
-    pub fn new(command: Command, offset: usize, length: usize) -> Operation {
+    pub(crate) fn new(command: Command, offset: usize, length: usize) -> Operation {
         let (offset, length) = (offset as u64, length as u32);
         let request = Request { command, flags: 0, cookie: offset, offset, length };
         Operation { request, payload: Bytes::new() }
     }
 
-    pub fn flush() -> Operation {
+    pub(crate) fn flush() -> Operation {
         Operation::new(Command::Flush, 0, 0)
     }
 
     /// Whether its success makes it and all earlier writes durable. Every write does that, with FUA or without.
-    pub fn is_flush(&self) -> bool {
+    pub(crate) fn is_flush(&self) -> bool {
         self.request.command == Command::Flush || self.request.is_write()
     }
 }
 
 /// An open export.
-pub struct Nbd {
+pub(crate) struct Nbd {
     pub process: Rc<Process>,
     connection: Connection,
 }
 
 impl Nbd {
-    pub async fn open(scene: &Scene, process: Rc<Process>, export: &str) -> Result<Nbd, String> {
+    pub(crate) async fn open(
+        scene: &Scene,
+        process: Rc<Process>,
+        export: &str,
+    ) -> Result<Nbd, String> {
         let address = SocketAddr::new(process.host.ip(), NBD_PORT);
         let connecting = Connection::open_to(&scene.reactor, address);
         let connected = scene.reactor.timeout(CONNECT_TIME_MAX, connecting).await;
@@ -65,13 +69,13 @@ impl Nbd {
     }
 
     /// Sends a request without waiting for its reply.
-    pub async fn send(&self, operation: &Operation) -> Result<(), String> {
+    pub(crate) async fn send(&self, operation: &Operation) -> Result<(), String> {
         let bytes = [&client::encode(&operation.request)[..], &operation.payload].concat();
         self.connection.send(bytes.into()).await.map_err(|error| error.to_string())
     }
 
     /// The data of a read, or nothing for another request.
-    pub async fn execute(&mut self, operation: &Operation) -> Result<Vec<u8>, String> {
+    pub(crate) async fn execute(&mut self, operation: &Operation) -> Result<Vec<u8>, String> {
         self.send(operation).await?;
         let request = &operation.request;
         let length = if request.command == Command::Read { request.length as usize } else { 0 };

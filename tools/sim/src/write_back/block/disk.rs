@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 /// A write, or a trim with zeros as its data.
 #[derive(Clone)]
-pub struct Change {
+pub(crate) struct Change {
     pub offset: usize,
     pub data: Bytes,
 }
@@ -17,7 +17,7 @@ impl Change {
 }
 
 /// See the module.
-pub struct Disk {
+pub(crate) struct Disk {
     flushed: Vec<u8>,
     changes: Vec<Change>,
     /// With all changes.
@@ -25,22 +25,22 @@ pub struct Disk {
 }
 
 impl Disk {
-    pub fn new(content: Vec<u8>) -> Disk {
+    pub(crate) fn new(content: Vec<u8>) -> Disk {
         Disk { flushed: content.clone(), changes: Vec::new(), content }
     }
 
     /// Called before the request is sent, because one that fails may take effect too.
-    pub fn change(&mut self, change: Change) {
+    pub(crate) fn change(&mut self, change: Change) {
         change.apply(&mut self.content);
         self.changes.push(change);
     }
 
-    pub fn flush(&mut self) {
+    pub(crate) fn flush(&mut self) {
         self.changes.drain(..).for_each(|change| change.apply(&mut self.flushed));
     }
 
     /// The most changes that give this content; `None` if no prefix of them does.
-    pub fn prefix_of(&self, found: &[u8]) -> Option<usize> {
+    pub(crate) fn prefix_of(&self, found: &[u8]) -> Option<usize> {
         let mut content = self.flushed.clone();
         let mut longest = (content == found).then_some(0);
         for (number, change) in self.changes.iter().enumerate() {
@@ -52,7 +52,7 @@ impl Disk {
 
     /// Goes on from what a new connection has found, which is not durable merely because it was read. Returns whether
     /// changes were lost; `None` if the content is impossible.
-    pub fn recover(&mut self, found: &[u8]) -> Option<bool> {
+    pub(crate) fn recover(&mut self, found: &[u8]) -> Option<bool> {
         let kept = self.prefix_of(found)?;
         let has_loss = kept < self.changes.len();
         self.changes.truncate(kept);
@@ -62,7 +62,7 @@ impl Disk {
 }
 
 /// Where two contents first differ, for a message.
-pub fn difference(found: &[u8], expected: &[u8]) -> String {
+pub(crate) fn difference(found: &[u8], expected: &[u8]) -> String {
     match found.iter().zip(expected).position(|(found, expected)| found != expected) {
         Some(at) => format!("byte {at} is {}, not {}", found[at], expected[at]),
         None => format!("it has {} bytes, not {}", found.len(), expected.len()),

@@ -19,7 +19,7 @@ const SNAPSHOTS_MAX: usize = 3;
 
 impl User {
     /// Repeats a command on any node until it succeeds.
-    pub async fn command(
+    pub(crate) async fn command(
         &mut self,
         what: &str,
         call: impl AsyncFn(&Blocks, &str) -> Result<(), Error>,
@@ -43,7 +43,7 @@ impl User {
         }
     }
 
-    pub async fn create(&mut self) {
+    pub(crate) async fn create(&mut self) {
         let (size, durability, writers) =
             (self.disk.content.len() as u64, self.durability, self.writers);
         self.command("create", async |blocks, name| {
@@ -53,7 +53,7 @@ impl User {
     }
 
     /// A snapshot has all acknowledged writes, unless the device has failed since.
-    pub async fn take_snapshot(&mut self) {
+    pub(crate) async fn take_snapshot(&mut self) {
         if self.snapshots.len() == SNAPSHOTS_MAX {
             return self.delete_snapshot().await;
         }
@@ -81,13 +81,13 @@ impl User {
         self.count(|it| it.snapshots += 1);
     }
 
-    pub fn draw_snapshot(&mut self) -> Option<String> {
+    pub(crate) fn draw_snapshot(&mut self) -> Option<String> {
         let number = self.rng.below(self.snapshots.len().max(1) as u64);
         self.snapshots.keys().nth(number as usize).cloned()
     }
 
     /// If a try has failed, the snapshot is deleted, so that this try cannot undo later writes.
-    pub async fn roll_back(&mut self) {
+    pub(crate) async fn roll_back(&mut self) {
         let Some(snapshot) = self.draw_snapshot() else { return };
         self.connections.clear();
         let tries = std::cell::Cell::new(0);
@@ -103,7 +103,7 @@ impl User {
         }
     }
 
-    pub async fn delete_snapshot(&mut self) {
+    pub(crate) async fn delete_snapshot(&mut self) {
         if let Some(snapshot) = self.draw_snapshot() {
             self.delete(snapshot).await;
         }
@@ -121,7 +121,7 @@ impl User {
     }
 
     /// The bucket holds each snapshot in full, and any node serves it.
-    pub async fn check_snapshots(&mut self) {
+    pub(crate) async fn check_snapshots(&mut self) {
         for (snapshot, expected) in &self.snapshots {
             let found = self.read_bucket(&format!("{}@{snapshot}", self.name)).await;
             found.inspect(|found| self.compare(snapshot, found, expected));
@@ -151,7 +151,7 @@ impl User {
     }
 
     /// What a reader without Nilas finds at this moment. A missing or damaged object is a violation.
-    pub async fn read_bucket(&self, export: &str) -> Option<Vec<u8>> {
+    pub(crate) async fn read_bucket(&self, export: &str) -> Option<Vec<u8>> {
         let get = async |key: String, range: Option<ByteRange>| {
             let bucket = self.model.bucket.borrow();
             let part = |bytes: &Bytes| match range {
@@ -185,7 +185,7 @@ impl User {
     }
 
     /// The bucket catches up, garbage collection leaves the device and its snapshots intact, and a deletion leaves nothing.
-    pub async fn audit(&mut self) {
+    pub(crate) async fn audit(&mut self) {
         let (model, name) = (std::rc::Rc::clone(&self.model), self.name.clone());
         let reactor = &model.scene.reactor;
         while self.execute(Operation::flush()).await.is_none() {
@@ -217,6 +217,6 @@ impl User {
 }
 
 /// An earlier try may have succeeded.
-pub fn unless_gone<T>(result: Result<T, Error>) -> Result<(), Error> {
+pub(crate) fn unless_gone<T>(result: Result<T, Error>) -> Result<(), Error> {
     result.map(drop).or_else(|error| (error.kind == ErrorKind::NotFound).then_some(()).ok_or(error))
 }

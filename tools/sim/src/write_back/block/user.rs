@@ -26,13 +26,13 @@ const CHUNK_BYTES: u64 = 64 << 10;
 const SILENCE_TIME: Duration = Duration::from_secs(2);
 /// How long a fenced owner is given to respond.
 const FENCED_TIME_MAX: Duration = Duration::from_secs(30);
-pub const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The operations of a run, on average.
 const OPERATIONS: u32 = 60;
 const SCAN_READS_MAX: usize = 10;
 
 /// See the module.
-pub struct User {
+pub(crate) struct User {
     pub model: Rc<Model>,
     coverage: Rc<Cell<Coverage>>,
     pub name: String,
@@ -49,7 +49,7 @@ pub struct User {
 }
 
 impl User {
-    pub fn new(
+    pub(crate) fn new(
         model: &Rc<Model>,
         coverage: &Rc<Cell<Coverage>>,
         number: u64,
@@ -71,7 +71,7 @@ impl User {
         }
     }
 
-    pub async fn live(
+    pub(crate) async fn live(
         mut self,
         durability: Durability,
         created: Rc<Cell<u64>>,
@@ -94,22 +94,22 @@ impl User {
         }
     }
 
-    pub fn count(&self, change: impl FnOnce(&mut Coverage)) {
+    pub(crate) fn count(&self, change: impl FnOnce(&mut Coverage)) {
         let mut coverage = self.coverage.get();
         change(&mut coverage);
         self.coverage.set(coverage);
     }
 
-    pub fn note(&self, what: impl FnOnce() -> String) {
+    pub(crate) fn note(&self, what: impl FnOnce() -> String) {
         self.model.scene.note(|| format!("{}: {}", self.name, what()));
     }
 
-    pub fn violation(&self, what: &str) {
+    pub(crate) fn violation(&self, what: &str) {
         self.model.violation(&format!("{}: {what}", self.name));
     }
 
     /// Records a failure, which is a violation in a run without faults.
-    pub fn failure(&self, what: &str) {
+    pub(crate) fn failure(&self, what: &str) {
         match self.model.scenario.has_faults() {
             true => self.note(|| what.to_owned()),
             false => self.violation(&format!("without a fault, {what}")),
@@ -117,7 +117,7 @@ impl User {
     }
 
     /// A running process, other than one that is to be avoided.
-    pub fn draw_process(&mut self, except: Option<&Process>) -> Option<Rc<Process>> {
+    pub(crate) fn draw_process(&mut self, except: Option<&Process>) -> Option<Rc<Process>> {
         let mut running = self.model.scene.running.borrow().clone();
         running.retain(|it| except.is_none_or(|except| except.id != it.id) && !it.is_closed.get());
         self.rng.shuffle(&mut running);
@@ -148,7 +148,7 @@ impl User {
     }
 
     /// Mostly short and unaligned, and sometimes whole chunks.
-    pub fn draw_range(&mut self) -> (usize, usize) {
+    pub(crate) fn draw_range(&mut self) -> (usize, usize) {
         let size = self.disk.content.len() as u64;
         let (offset, length) = match self.rng.below(8) {
             0 => (self.rng.below(size) / CHUNK_BYTES * CHUNK_BYTES, CHUNK_BYTES),
@@ -213,7 +213,7 @@ impl User {
     }
 
     /// Sends a request on any connection. `None` if it has failed or was abandoned.
-    pub async fn execute(&mut self, operation: Operation) -> Option<Vec<u8>> {
+    pub(crate) async fn execute(&mut self, operation: Operation) -> Option<Vec<u8>> {
         self.rng.shuffle(&mut self.connections);
         let mut nbd = self.connections.pop()?;
         let (process, request, is_flush) =
@@ -298,7 +298,7 @@ impl User {
     }
 
     /// Tries one node.
-    pub async fn reconnect(&mut self) {
+    pub(crate) async fn reconnect(&mut self) {
         if let Some(process) = self.draw_process(None)
             && let Some(nbd) = self.open(process).await
         {

@@ -70,7 +70,7 @@ impl Bucket {
 }
 
 /// The name under which a key with this prefix is listed, and whether that is a common prefix.
-pub fn entry_of<'a>(key: &'a str, prefix: &str, delimiter: &str) -> (&'a str, bool) {
+pub(crate) fn entry_of<'a>(key: &'a str, prefix: &str, delimiter: &str) -> (&'a str, bool) {
     match key[prefix.len()..].find(delimiter).filter(|_| !delimiter.is_empty()) {
         Some(at) => (&key[..prefix.len() + at + delimiter.len()], true),
         None => (key, false),

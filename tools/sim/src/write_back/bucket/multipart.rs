@@ -10,17 +10,17 @@ use crate::key::BUCKET;
 use crate::write_back::xml::{self, element};
 
 /// The least size of any part but the last.
-pub const PART_BYTES_MIN: u64 = 1500;
+pub(crate) const PART_BYTES_MIN: u64 = 1500;
 
 /// An upload in progress.
-pub struct Upload {
+pub(crate) struct Upload {
     key: String,
     pub headers: HeaderMap,
     parts: BTreeMap<u64, Bytes>,
 }
 
 /// The ETag of an object that was uploaded in these parts.
-pub fn multipart_etag(parts: &[Bytes]) -> String {
+pub(crate) fn multipart_etag(parts: &[Bytes]) -> String {
     let digests: Vec<u8> = parts.iter().flat_map(|part| md5(part).bytes().to_vec()).collect();
     format!("\"{}-{}\"", md5(&digests).hex(), parts.len())
 }

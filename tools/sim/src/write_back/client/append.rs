@@ -10,7 +10,7 @@ use crate::write_back::table::Append;
 
 impl Client {
     /// Starts at a random time while the faults go on.
-    pub async fn append(mut self, append: Append) {
+    pub(crate) async fn append(mut self, append: Append) {
         let duration_us = self.model.scene.scenario.duration.as_micros() as u64;
         let pause = Duration::from_micros(self.rng.below(duration_us));
         self.model.scene.reactor.sleep(pause).await;

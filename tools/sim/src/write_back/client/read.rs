@@ -25,7 +25,7 @@ impl Client {
     }
 
     /// Returns whether the read succeeded.
-    pub async fn read_whole(&mut self, key: usize) -> bool {
+    pub(crate) async fn read_whole(&mut self, key: usize) -> bool {
         self.read_as(key, self.ask("GET", key)).await
     }
 

@@ -44,7 +44,7 @@ impl Client {
         }
     }
 
-    pub fn draw_bytes(&mut self, length: u64) -> Bytes {
+    pub(crate) fn draw_bytes(&mut self, length: u64) -> Bytes {
         bytes_of(VersionId(self.rng.next_u64()), ByteRange::new(0, length))
     }
 
@@ -103,7 +103,7 @@ impl Client {
     }
 
     /// Returns whether the write was acknowledged.
-    pub async fn put(&mut self, key: usize, content: Content) -> bool {
+    pub(crate) async fn put(&mut self, key: usize, content: Content) -> bool {
         let id = self.add_write(key, Some(content.clone()));
         let exchange = self.commit(&[id], self.ask("PUT", key), Some(content.bytes)).await;
         let Some(answer) = exchange.answer else { return false };
@@ -163,7 +163,7 @@ impl Client {
     }
 
     /// Returns whether the delete was acknowledged.
-    pub async fn delete(&mut self, key: usize) -> bool {
+    pub(crate) async fn delete(&mut self, key: usize) -> bool {
         let id = self.add_write(key, None);
         let exchange = self.commit(&[id], self.ask("DELETE", key), None).await;
         let Some(answer) = exchange.answer else { return false };

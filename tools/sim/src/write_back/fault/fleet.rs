@@ -7,7 +7,7 @@
 
 mod drill;
 mod partial;
-pub mod redundancy;
+pub(crate) mod redundancy;
 mod stop;
 
 use std::rc::Rc;
@@ -17,7 +17,7 @@ use crate::cluster::fault::Faults;
 use crate::write_back::store::Stores;
 
 /// Draws one of these faults and begins it.
-pub fn begin(faults: &mut Faults<'_>, stores: &Rc<Stores>) {
+pub(crate) fn begin(faults: &mut Faults<'_>, stores: &Rc<Stores>) {
     let Some(process) = targets(faults).pop() else { return };
     let has_zones = stores.model.scene.scenario.zones > 0;
     match faults.run.rng.below(16) {

@@ -21,7 +21,7 @@ const CUT_TIME_MAX: Duration = Duration::from_secs(6);
 const CLOSE_TIME: Duration = Duration::from_secs(4);
 
 /// Cuts the link from one node to the owner of a key, one way or both. Returns false if there is no link.
-pub fn deliver_late(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> bool {
+pub(crate) fn deliver_late(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> bool {
     let (model, mut targets) = (&stores.model, targets(faults));
     let layout = model.layout.borrow().clone();
     let partition = layout.partition(BUCKET, &model.history.borrow().keys[0].name);

@@ -24,7 +24,7 @@ const TAKEOVER_TIME_MAX: Duration = Duration::from_secs(10);
 const AFTERMATH_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// How many more stores may be lost.
-pub fn budget(faults: &mut Faults<'_>, stores: &Stores) -> usize {
+pub(crate) fn budget(faults: &mut Faults<'_>, stores: &Stores) -> usize {
     if stores.losses() > 0 && !stores.has_hidden_loss() && is_redundant(faults, stores) {
         stores.forget_losses();
     }
@@ -32,7 +32,7 @@ pub fn budget(faults: &mut Faults<'_>, stores: &Stores) -> usize {
 }
 
 /// Loses stores of any machines, often while other nodes are down. Returns false if the promise covers no more.
-pub fn lose_any(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> bool {
+pub(crate) fn lose_any(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> bool {
     let budget = budget(faults, stores);
     if budget == 0 {
         return false;
@@ -59,7 +59,7 @@ pub fn lose_any(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> bool {
 
 /// Crashes a node just after it has synced some writes, damages the end of its logs, and restarts it at once. The damage
 /// then looks like a torn write, and the store takes part in the next takeover. Returns false if that is not possible now.
-pub fn damage_latest_writes(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> bool {
+pub(crate) fn damage_latest_writes(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> bool {
     let (budget, others) = (budget(faults, stores), targets(faults));
     let Some(writer) = others.first().filter(|_| budget > 0) else { return false };
     throttle_for(faults, stores, LONG_FAULT_TIME / 2);
@@ -98,7 +98,7 @@ struct Shrinking {
 }
 
 /// Lets too few nodes take over, and then loses their stores. Returns false if that is not possible now.
-pub fn lose_last_nodes(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> bool {
+pub(crate) fn lose_last_nodes(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> bool {
     let (budget, targets) = (budget(faults, stores), targets(faults));
     if budget == 0 || targets.len() < 2 {
         return false;
@@ -168,7 +168,7 @@ impl Shrinking {
 }
 
 /// Loses or damages the store of a machine in any state. Returns false if the promise does not cover that.
-pub fn lose(faults: &mut Faults<'_>, stores: &Rc<Stores>, machine: usize) -> bool {
+pub(crate) fn lose(faults: &mut Faults<'_>, stores: &Rc<Stores>, machine: usize) -> bool {
     if !stores.count_loss(machine) {
         return false;
     }
@@ -209,7 +209,7 @@ pub fn lose(faults: &mut Faults<'_>, stores: &Rc<Stores>, machine: usize) -> boo
 }
 
 /// Cuts the power of a machine that is not shutting down, and erases its store. The caller accounts for the loss.
-pub fn destroy(faults: &mut Faults<'_>, stores: &Stores, machine: usize) {
+pub(crate) fn destroy(faults: &mut Faults<'_>, stores: &Stores, machine: usize) {
     stores.model.count(Count::LostStores, 1);
     if let Some(process) = faults.run.process_on(machine) {
         restart(faults, &process, End::PowerCut);

@@ -31,7 +31,7 @@ const CUT_OFF_TIME_MAX: Duration = Duration::from_secs(18);
 const SWITCH_PAUSE_US_MAX: u64 = 4_000_000;
 
 /// Restarts or drains one node, if the last such step is over.
-pub fn maintain(faults: &mut Faults<'_>, stores: &Rc<Stores>) {
+pub(crate) fn maintain(faults: &mut Faults<'_>, stores: &Rc<Stores>) {
     if !faults.is_idle() || !is_redundant(faults, stores) {
         return;
     }
@@ -46,7 +46,7 @@ pub fn maintain(faults: &mut Faults<'_>, stores: &Rc<Stores>) {
 }
 
 /// Reports any unresolved attempt.
-pub async fn watch_attempts(model: Rc<Model>) {
+pub(crate) async fn watch_attempts(model: Rc<Model>) {
     let has_unresolved = |process: &&Rc<Process>| {
         process.write_back.as_ref().is_some_and(|node| node.metrics().backlog.unresolved > 0)
     };
@@ -60,7 +60,7 @@ pub async fn watch_attempts(model: Rc<Model>) {
 }
 
 /// Drains one node, or all at once.
-pub fn drain_nodes(faults: &mut Faults<'_>, stores: &Rc<Stores>) {
+pub(crate) fn drain_nodes(faults: &mut Faults<'_>, stores: &Rc<Stores>) {
     if stores.model.scene.scenario.is_standalone {
         return;
     }
@@ -117,7 +117,7 @@ fn retire(faults: &mut Faults<'_>, stores: Rc<Stores>, process: Rc<Process>) {
 
 /// Cuts one node off, and accepts there the loss of every log that its status calls unavailable. Returns false unless
 /// all stores are intact and no other fault is under way.
-pub fn accept_loss_on_cut_off_node(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> bool {
+pub(crate) fn accept_loss_on_cut_off_node(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> bool {
     let model = &stores.model;
     let is_intact = loss::budget(faults, stores) == model.scenario.losses_max();
     let targets = targets(faults);
@@ -160,7 +160,7 @@ async fn accept_loss(model: Rc<Model>, process: Rc<Process>) {
 }
 
 /// Drains the policy and enables it again, through any node, until `end`.
-pub async fn switch_policy(model: Rc<Model>, mut rng: Rng, end: Monotonic) {
+pub(crate) async fn switch_policy(model: Rc<Model>, mut rng: Rng, end: Monotonic) {
     let (scene, Scenario { tolerate, geometry, .. }) = (&model.scene, &model.scenario);
     // At first it is drained soon. Later it stays active for longer, so that faults meet the new logs.
     let mut active_us_max = SWITCH_PAUSE_US_MAX;

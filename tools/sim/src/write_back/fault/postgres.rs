@@ -12,7 +12,7 @@ use crate::write_back::store::Stores;
 use crate::write_back::wal::database::{Database, SERVER_IPS};
 
 /// Draws one of these faults or one of write-back, and begins it.
-pub fn begin(faults: &mut Faults<'_>, stores: &Rc<Stores>, database: &Rc<Database>) {
+pub(crate) fn begin(faults: &mut Faults<'_>, stores: &Rc<Stores>, database: &Rc<Database>) {
     let server = faults.run.rng.below(SERVER_IPS.len() as u64) as usize;
     match faults.run.rng.below(12) {
         _ if stores.model.is_accepting_loss.get() => super::begin(faults, stores),

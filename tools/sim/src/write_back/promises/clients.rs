@@ -36,7 +36,7 @@ const RECORD_BYTES: usize = 64;
 const SILENCE_TIME_MAX: Duration = Duration::from_secs(70);
 
 /// See the module.
-pub struct Clients {
+pub(crate) struct Clients {
     model: Rc<Model>,
     plan: Plan,
     rng: RefCell<Rng>,
@@ -65,7 +65,7 @@ impl Clients {
     }
 
     /// Returns once each client has had a write acknowledged.
-    pub fn start(self: &Rc<Self>, run: &mut Run) -> Result<(), String> {
+    pub(crate) fn start(self: &Rc<Self>, run: &mut Run) -> Result<(), String> {
         let scene = &self.model.scene;
         if self.plan.has_policy {
             scene.spawn(Rc::clone(self).write_objects());
@@ -77,19 +77,19 @@ impl Clients {
         run.wait_until(FINISH_TIME_MAX, |_| has_progressed())
     }
 
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.has_ended.set(true);
     }
 
     /// Lets requests fail from now on, if there is a reason.
-    pub fn excuse(&self, exemption: Option<Exemption>) {
+    pub(crate) fn excuse(&self, exemption: Option<Exemption>) {
         if let Some(exemption) = exemption {
             self.model.scene.note(|| format!("errors are excused: {exemption:?}"));
             self.excused_until.set(NEVER);
         }
     }
 
-    pub fn end_excuse(&self) {
+    pub(crate) fn end_excuse(&self) {
         self.excused_until.update(|until| until.min(self.model.scene.now()));
     }
 
@@ -100,7 +100,7 @@ impl Clients {
     }
 
     /// Commits a transaction. The result says whether that and a further write to the device were acknowledged.
-    pub fn watch_progress(&self) -> impl Fn() -> Result<(), String> {
+    pub(crate) fn watch_progress(&self) -> impl Fn() -> Result<(), String> {
         self.database.iter().for_each(|database| database.append(100));
         let records = self.records.get();
         move || {
@@ -115,12 +115,12 @@ impl Clients {
     }
 
     /// Waits until the archive has all acknowledged WAL.
-    pub fn check_archive(&self, run: &Run) -> Result<(), String> {
+    pub(crate) fn check_archive(&self, run: &Run) -> Result<(), String> {
         self.database.as_ref().map_or(Ok(()), |database| wal::await_archive(run, database))
     }
 
     /// A running member without a defect.
-    pub fn draw_process(&self) -> Option<Rc<Process>> {
+    pub(crate) fn draw_process(&self) -> Option<Rc<Process>> {
         let mut running = self.model.scene.running.borrow().clone();
         running.retain(|it| {
             !it.is_closed.get()
@@ -152,7 +152,7 @@ impl Clients {
     }
 
     /// Writes the objects that a step puts at risk.
-    pub async fn write_backlog(self: Rc<Self>) {
+    pub(crate) async fn write_backlog(self: Rc<Self>) {
         for _ in 0..BACKLOG_OBJECTS * usize::from(self.plan.has_policy) {
             if self.plan.has_small_zones {
                 self.put(FILLING_BYTES).await;

@@ -14,7 +14,7 @@ use super::plan::{Action, Defect, OriginState, Plan, Step};
 
 /// A case in which a promise cannot hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exemption {
+pub(crate) enum Exemption {
     /// A stopping machine keeps its disk if it is still needed: no member stays and the origin takes nothing, so the data
     /// has nowhere to go. A drain waits in that case, also if the origin refuses only the member that has the data.
     NowhereToGo,
@@ -43,7 +43,7 @@ pub enum Exemption {
 }
 
 /// Why the machines that a step stops may keep their disks.
-pub fn for_keeping_disks(plan: &Plan, step: &Step) -> Option<Exemption> {
+pub(crate) fn for_keeping_disks(plan: &Plan, step: &Step) -> Option<Exemption> {
     let has_sole_copy = plan.has_local_log() || !plan.do_enough_stay(step);
     match step.origin {
         OriginState::Healthy => None,
@@ -54,7 +54,7 @@ pub fn for_keeping_disks(plan: &Plan, step: &Step) -> Option<Exemption> {
 }
 
 /// Why a drain need not end while a member has its defect.
-pub fn for_drain(plan: &Plan, step: &Step) -> Option<Exemption> {
+pub(crate) fn for_drain(plan: &Plan, step: &Step) -> Option<Exemption> {
     match step.defect? {
         Defect::SmallMtu => Some(Exemption::CutOff),
         Defect::RefusedWrites => {
@@ -65,7 +65,7 @@ pub fn for_drain(plan: &Plan, step: &Step) -> Option<Exemption> {
 }
 
 /// Why requests may fail during a step's action.
-pub fn for_errors(plan: &Plan, step: &Step) -> Option<Exemption> {
+pub(crate) fn for_errors(plan: &Plan, step: &Step) -> Option<Exemption> {
     match step.action {
         Action::Destroy | Action::DestroyZone => Some(Exemption::UnplannedLoss),
         _ if !plan.do_enough_stay(step) => Some(Exemption::TooFewMembers),
@@ -74,13 +74,13 @@ pub fn for_errors(plan: &Plan, step: &Step) -> Option<Exemption> {
 }
 
 /// Why clients may have to wait after the cluster has worked around a defect.
-pub fn for_waiting(plan: &Plan, step: &Step) -> Option<Exemption> {
+pub(crate) fn for_waiting(plan: &Plan, step: &Step) -> Option<Exemption> {
     let is_throttled = step.origin == OriginState::Throttling;
     (is_throttled && plan.device.is_some()).then_some(Exemption::DeviceMoved)
 }
 
 /// Why requests may fail from the start of a step.
-pub fn for_origin(plan: &Plan, step: &Step) -> Option<Exemption> {
+pub(crate) fn for_origin(plan: &Plan, step: &Step) -> Option<Exemption> {
     match step.origin {
         OriginState::Healthy => None,
         OriginState::Throttling => plan.has_small_zones.then_some(Exemption::OriginFails),

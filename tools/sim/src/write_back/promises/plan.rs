@@ -12,14 +12,14 @@ use crate::scenario::pick;
 use crate::write_back::scenario::Scenario;
 
 /// Short, because the hand-over of the cache is not what these runs are about.
-pub const WARM_WINDOW: Duration = Duration::from_secs(8);
+pub(crate) const WARM_WINDOW: Duration = Duration::from_secs(8);
 
 /// The durability that a user gives a stream or a device. `None` if they choose none.
-pub type Choice = Option<Durability>;
+pub(crate) type Choice = Option<Durability>;
 
 /// One run.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub(crate) struct Plan {
     pub nodes: usize,
     /// The cluster's tolerance.
     pub tolerate: u8,
@@ -34,7 +34,7 @@ pub struct Plan {
 
 /// An action, and the state of the world while it is taken.
 #[derive(Clone, Copy, Debug)]
-pub struct Step {
+pub(crate) struct Step {
     pub origin: OriginState,
     /// What is wrong with one member.
     pub defect: Option<Defect>,
@@ -42,7 +42,7 @@ pub struct Step {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OriginState {
+pub(crate) enum OriginState {
     Healthy,
     /// It takes no upload for longer than any notice. The layout can still change.
     Throttling,
@@ -51,7 +51,7 @@ pub enum OriginState {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Defect {
+pub(crate) enum Defect {
     /// It may read the origin, but not write to it.
     RefusedWrites,
     /// Its links to the other members drop large packets.
@@ -59,7 +59,7 @@ pub enum Defect {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     /// So many machines get `SIGTERM`, and are erased after the notice, as in a scale-in or a Spot interruption.
     Stop { count: usize, notice: Duration },
     /// So many members are drained, and erased when they have exited.
@@ -72,7 +72,7 @@ pub enum Action {
 
 impl Action {
     /// The members that leave in good order.
-    pub fn leaving(self) -> usize {
+    pub(crate) fn leaving(self) -> usize {
         match self {
             Action::Stop { count, .. } | Action::Drain { count } => count,
             Action::Destroy | Action::DestroyZone => 0,
@@ -81,7 +81,7 @@ impl Action {
 }
 
 impl Plan {
-    pub fn draw(rng: &mut Rng) -> Plan {
+    pub(crate) fn draw(rng: &mut Rng) -> Plan {
         let nodes = pick(rng, &[2, 3, 3, 3, 4, 4, 5, 6]) as usize;
         let choice = |rng: &mut Rng| match rng.below(4) {
             0 => Some(Durability::Local),
@@ -129,17 +129,17 @@ impl Plan {
     }
 
     /// Whether the user has chosen `local` for the stream or the device.
-    pub fn has_local_log(&self) -> bool {
+    pub(crate) fn has_local_log(&self) -> bool {
         [self.stream, self.device].contains(&Some(Some(Durability::Local)))
     }
 
     /// Whether a step leaves enough members for a write to have the cluster's tolerance.
-    pub fn do_enough_stay(&self, step: &Step) -> bool {
+    pub(crate) fn do_enough_stay(&self, step: &Step) -> bool {
         let unfit = step.action.leaving() + usize::from(step.defect.is_some());
         self.nodes.saturating_sub(unfit) > self.tolerate.into()
     }
 
-    pub fn scenario(&self, rng: &mut Rng) -> Scenario {
+    pub(crate) fn scenario(&self, rng: &mut Rng) -> Scenario {
         let mut scenario = Scenario::draw_for(rng, self.nodes);
         scenario.tolerate = self.tolerate;
         scenario.geometry = None;

@@ -28,7 +28,7 @@ const PROMISE_TIME: Duration = Duration::from_secs(15);
 const PACKET_BYTES_MAX: usize = 900;
 
 /// The fleet of a run.
-pub struct Fleet<'a, 'b> {
+pub(crate) struct Fleet<'a, 'b> {
     pub faults: &'a mut Faults<'b>,
     pub stores: &'a Rc<Stores>,
     pub clients: &'a Rc<Clients>,
@@ -36,7 +36,7 @@ pub struct Fleet<'a, 'b> {
 }
 
 impl Fleet<'_, '_> {
-    pub fn take(&mut self, step: Step) -> Result<(), String> {
+    pub(crate) fn take(&mut self, step: Step) -> Result<(), String> {
         self.note(format!("the next step is {step:?}"));
         let is_spread = |report: &Status| report.survives_zone_loss == Some(true);
         let mut survives_zone_loss =
@@ -69,7 +69,7 @@ impl Fleet<'_, '_> {
     }
 
     /// Waits until all machines run, nothing is left to repair, and the clients get on.
-    pub fn await_health(&mut self) -> Result<(), String> {
+    pub(crate) fn await_health(&mut self) -> Result<(), String> {
         self.wait_until(PATIENCE, |fleet| {
             fleet.faults.is_idle().then_some(()).ok_or("a machine has not started")?;
             fleet.faults.run.publish_seeds();

@@ -14,7 +14,7 @@ use crate::scenario::pick;
 
 /// What is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Damage {
+pub(crate) enum Damage {
     /// The last batches of a lane's log. The first of them may be hit only in part, and a tail page too.
     LogEnd,
     /// Consecutive batches anywhere in a lane's log.
@@ -28,7 +28,7 @@ pub enum Damage {
 }
 
 impl Damage {
-    pub fn draw(rng: &mut Rng) -> Damage {
+    pub(crate) fn draw(rng: &mut Rng) -> Damage {
         match rng.below(10) {
             0..4 => Damage::LogEnd,
             4 => Damage::LogMiddle,

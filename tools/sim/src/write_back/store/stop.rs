@@ -15,7 +15,7 @@ use crate::write_back::FleetCount;
 use crate::write_back::scenario::Scenario;
 
 /// The default of `write_back.stop_timeout`.
-pub const STOP_TIMEOUT: Duration = Duration::from_secs(50);
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(50);
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(600);
 /// How long devices and WAL streams are each given for their last uploads.
 const UPLOAD_TIME_MAX: Duration = Duration::from_secs(3);
@@ -24,7 +24,7 @@ const OVERRUN_MAX: Duration = Duration::from_secs(45);
 
 /// How a machine's next orderly stop goes.
 #[derive(Clone, Copy, Debug)]
-pub struct StopPlan {
+pub(crate) struct StopPlan {
     /// `write_back.stop_timeout`.
     limit: Duration,
     erasure: Erasure,
@@ -42,20 +42,21 @@ enum Erasure {
 
 impl StopPlan {
     /// For a healthy cluster.
-    pub const MUST_ERASE: StopPlan =
+    pub(crate) const MUST_ERASE: StopPlan =
         StopPlan { limit: STOP_TIMEOUT, erasure: Erasure::IfReleased, must_release: true };
 
     /// For a drained node. It has no limit, so this one only tells a drain that never ends.
-    pub const AFTER_DRAIN: StopPlan = StopPlan { limit: DRAIN_TIME_MAX, ..StopPlan::MUST_ERASE };
+    pub(crate) const AFTER_DRAIN: StopPlan =
+        StopPlan { limit: DRAIN_TIME_MAX, ..StopPlan::MUST_ERASE };
 
     /// For a machine that has so long to stop. If that `is_final`, it is erased whatever its node says.
-    pub fn after(notice: Duration, is_final: bool) -> StopPlan {
+    pub(crate) fn after(notice: Duration, is_final: bool) -> StopPlan {
         let erasure = if is_final { Erasure::Always } else { Erasure::IfReleased };
         StopPlan { limit: notice, erasure, must_release: false }
     }
 
     /// For a cluster with other faults.
-    pub fn erasing(rng: &mut Rng) -> StopPlan {
+    pub(crate) fn erasing(rng: &mut Rng) -> StopPlan {
         let limit = Duration::from_secs(pick(rng, &[1, 5, 20, STOP_TIMEOUT.as_secs()]));
         StopPlan { limit, erasure: Erasure::IfReleased, must_release: false }
     }
@@ -72,7 +73,7 @@ impl StopPlan {
 
 impl Stores {
     /// Decides how the process on a machine stops, if it stops in order.
-    pub fn plan_stop(&self, machine: usize, plan: StopPlan) {
+    pub(crate) fn plan_stop(&self, machine: usize, plan: StopPlan) {
         self.stores.borrow_mut()[machine].stop_plan = Some(plan);
     }
 

@@ -13,7 +13,7 @@ fn read(database: &Database, name: FileName) -> Option<Bytes> {
     bucket.objects.get(&location().key(name)).map(|object| object.bytes.clone())
 }
 
-pub fn check(database: &Database) -> Result<(), String> {
+pub(crate) fn check(database: &Database) -> Result<(), String> {
     let (size, mut complete) = (SegmentSize::try_from(SEGMENT_BYTES)?, 0);
     for (number, timeline) in (1..).zip(database.timelines.borrow().iter()) {
         let mut start = size.round_down(timeline.fork);

@@ -14,7 +14,7 @@ use super::Coverage;
 use crate::scenario::pick;
 use crate::write_back::Model;
 
-pub const SERVER_IPS: [IpAddr; 2] =
+pub(crate) const SERVER_IPS: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 168, 1, 1)), IpAddr::V4(Ipv4Addr::new(192, 168, 1, 2))];
 pub(super) const SEGMENT_BYTES: u64 = 1 << 20;
 /// The position of the first byte.
@@ -30,12 +30,12 @@ pub(super) struct Timeline {
 }
 
 impl Timeline {
-    pub fn end(&self) -> Lsn {
+    pub(crate) fn end(&self) -> Lsn {
         START.after(self.wal.len() as u64)
     }
 
     /// The WAL from a position on.
-    pub fn since(&self, at: Lsn) -> &[u8] {
+    pub(crate) fn since(&self, at: Lsn) -> &[u8] {
         self.wal.get(at.since(START) as usize..).unwrap_or_default()
     }
 }
@@ -52,7 +52,7 @@ pub(super) struct ServerState {
 }
 
 /// See the module.
-pub struct Database {
+pub(crate) struct Database {
     pub(super) model: Rc<Model>,
     /// Timeline 1 first.
     pub(super) timelines: RefCell<Vec<Timeline>>,
@@ -89,7 +89,7 @@ impl Database {
         (timelines.len(), timelines[timelines.len() - 1].end())
     }
 
-    pub fn append(&self, bytes: u64) {
+    pub(crate) fn append(&self, bytes: u64) {
         let (mut timelines, mut rng) = (self.timelines.borrow_mut(), self.rng.borrow_mut());
         let wal = &mut timelines.last_mut().expect("there is a timeline").wal;
         let length = wal.len() + bytes as usize;
@@ -101,7 +101,7 @@ impl Database {
     }
 
     /// Whether no commit waits.
-    pub fn is_acknowledged(&self) -> bool {
+    pub(crate) fn is_acknowledged(&self) -> bool {
         self.timelines.borrow().last().is_some_and(|it| it.acknowledged >= it.end())
     }
 
@@ -125,7 +125,7 @@ impl Database {
     }
 
     /// Promotes the standby. If it `lags`, the end of the old timeline can never be received again.
-    pub fn fail_over(&self, lags: bool) {
+    pub(crate) fn fail_over(&self, lags: bool) {
         let mut timelines = self.timelines.borrow_mut();
         let old = timelines.last().expect("there is a timeline");
         // A timeline has at least one byte, as a real one has its first record.
@@ -142,13 +142,13 @@ impl Database {
     }
 
     /// The server is down until [`Database::start`].
-    pub fn stop(&self, server: usize) {
+    pub(crate) fn stop(&self, server: usize) {
         self.model.scene.note(|| format!("server {server} stops"));
         self.servers[server].outages.update(|count| count + 1);
         self.end_connections(server);
     }
 
-    pub fn start(&self, server: usize) {
+    pub(crate) fn start(&self, server: usize) {
         self.model.scene.note(|| format!("server {server} starts"));
         self.servers[server].outages.update(|count| count - 1);
     }

@@ -16,7 +16,7 @@ use crate::write_back::store::Stores;
 /// More than a log of a simulated store holds, together with one receive.
 const FLOOD_BYTES: u64 = 600_000;
 
-pub fn outlast(run: &mut Run, stores: &Stores, database: &Database) -> Result<(), String> {
+pub(crate) fn outlast(run: &mut Run, stores: &Stores, database: &Database) -> Result<(), String> {
     let model = &stores.model;
     run.wait_until(FINISH_TIME_MAX, |run| {
         let status = status(run)?;

@@ -14,14 +14,14 @@ use nilas_wal::name::Lsn;
 use super::database::{Database, SERVER_IPS, ServerState};
 use crate::write_back::Event;
 
-pub const PORT: u16 = 5432;
+pub(crate) const PORT: u16 = 5432;
 const SYSTEM_IDENTIFIER: &str = "7000000000000000001";
 const WAL_MESSAGE_BYTES_MAX: usize = 32 << 10;
 /// Stands for no timeout.
 const LONGER_THAN_A_RUN: Duration = Duration::from_secs(86_400);
 
 /// Starts both servers.
-pub fn start(world: &SimulatedWorld, database: &Rc<Database>) {
+pub(crate) fn start(world: &SimulatedWorld, database: &Rc<Database>) {
     for (server, ip) in SERVER_IPS.into_iter().enumerate() {
         let reactor = world.reactor_on(&world.add_host(ip, ClockSkew::default()));
         reactor.spawn(accept(reactor.clone(), Rc::clone(database), server));

@@ -15,7 +15,7 @@ use crate::sql::builtins::kernel::Kernel;
 const DAY_NANOSECONDS: i64 = 86_400_000_000_000;
 
 /// `(end, start)`, in microseconds since 1970.
-pub const AGE: Kernel = Kernel { name: "age", returns: |_| INTERVAL, compute: ages };
+pub(crate) const AGE: Kernel = Kernel { name: "age", returns: |_| INTERVAL, compute: ages };
 
 fn ages(args: &[ArrayRef]) -> Result<ArrayRef> {
     let rows = args[0].as_primitive::<Int64Type>().iter().zip(args[1].as_primitive::<Int64Type>());

@@ -23,7 +23,7 @@ use crate::sql::builtins::kernel::Kernel;
 use crate::sql::builtins::temporal::{TIMESTAMP, timestamptz};
 
 /// `(timestamp, stride, origin)`: the start of the timestamp's bin.
-pub const BIN: Kernel =
+pub(crate) const BIN: Kernel =
     Kernel { name: "bin_timestamp", returns: DataType::clone, compute: bin_all };
 /// 5 January 1970.
 const FIRST_MONDAY: i64 = 4 * DAY_MICROSECONDS;
@@ -81,10 +81,10 @@ fn bin_months(time: i64, stride: i64, origin: i64) -> Result<i64> {
 
 /// DataFusion's `date_trunc`, which it holds. That lets filters prune files, and knows other zones than UTC.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub struct Truncation(Arc<ScalarUDF>);
+pub(crate) struct Truncation(Arc<ScalarUDF>);
 
 impl Truncation {
-    pub fn call(date_trunc: &Arc<ScalarUDF>, unit: &Expr, time: Expr) -> Expr {
+    pub(crate) fn call(date_trunc: &Arc<ScalarUDF>, unit: &Expr, time: Expr) -> Expr {
         ScalarUDF::new_from_impl(Self(Arc::clone(date_trunc))).call(vec![unit.clone(), time])
     }
 }

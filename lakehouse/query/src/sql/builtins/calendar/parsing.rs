@@ -12,7 +12,7 @@ use crate::sql::builtins::kernel::Kernel;
 use crate::sql::builtins::temporal::timestamptz;
 
 /// `(text, pattern, ...)`: the timestamp by the first pattern that fits. Text without an offset is in UTC.
-pub const PARSE: Kernel =
+pub(crate) const PARSE: Kernel =
     Kernel { name: "parse_timestamp", returns: |_| timestamptz(), compute: parse_all };
 
 fn parse_all(args: &[ArrayRef]) -> Result<ArrayRef> {
@@ -50,7 +50,7 @@ fn parse(text: &str, pattern: &str) -> Option<i64> {
 }
 
 /// A pattern of DuckDB's `strftime` or `strptime` as one of `chrono`.
-pub fn from_strftime(pattern: &str, is_for_parsing: bool) -> String {
+pub(crate) fn from_strftime(pattern: &str, is_for_parsing: bool) -> String {
     let (mut translated, mut characters) = (String::new(), pattern.chars());
     while let Some(character) = characters.next() {
         if character != '%' {

@@ -11,16 +11,16 @@ use datafusion::error::{DataFusionError, Result};
 
 use crate::sql::builtins::kernel::{Kernel, LastParsed};
 
-pub const DAY_MICROSECONDS: i64 = 86_400_000_000;
+pub(crate) const DAY_MICROSECONDS: i64 = 86_400_000_000;
 
 /// `(unit, start, end)`: how many times a new unit begins, as in DuckDB. Its weeks are seven new days.
-pub const BOUNDARIES: Kernel = Kernel {
+pub(crate) const BOUNDARIES: Kernel = Kernel {
     name: "date_diff",
     returns: |_| DataType::Int64,
     compute: |args| count(args, boundaries),
 };
 /// `(unit, start, end)`: how many whole units fit, as in Spark.
-pub const COMPLETE_UNITS: Kernel = Kernel {
+pub(crate) const COMPLETE_UNITS: Kernel = Kernel {
     name: "timestampdiff",
     returns: |_| DataType::Int64,
     compute: |args| count(args, complete_units),
@@ -28,14 +28,14 @@ pub const COMPLETE_UNITS: Kernel = Kernel {
 
 /// A unit, as a multiple of the one that it is computed in.
 #[derive(Clone, Copy)]
-pub enum Unit {
+pub(crate) enum Unit {
     Months(i32),
     Days(i32),
     Microseconds(i64),
 }
 
 impl Unit {
-    pub fn named(name: &str) -> Result<Self> {
+    pub(crate) fn named(name: &str) -> Result<Self> {
         let lower = name.to_lowercase();
         Ok(match lower.strip_suffix('s').unwrap_or(&lower) {
             "year" => Self::Months(12),
@@ -58,16 +58,16 @@ impl Unit {
     }
 }
 
-pub fn out_of_range() -> DataFusionError {
+pub(crate) fn out_of_range() -> DataFusionError {
     exec_datafusion_err!("a timestamp is out of range")
 }
 
-pub fn civil(moment: i64) -> Result<NaiveDateTime> {
+pub(crate) fn civil(moment: i64) -> Result<NaiveDateTime> {
     DateTime::from_timestamp_micros(moment).map(|time| time.naive_utc()).ok_or_else(out_of_range)
 }
 
 /// Months since the year 0.
-pub fn month_number(time: NaiveDateTime) -> i64 {
+pub(crate) fn month_number(time: NaiveDateTime) -> i64 {
     i64::from(time.year()) * 12 + i64::from(time.month0())
 }
 

@@ -12,7 +12,8 @@ use datafusion::error::Result;
 use crate::sql::builtins::kernel::{Kernel, LastParsed};
 
 /// `(timestamp, zone)`: the local time of an instant, or the instant of a local time.
-pub const AT_TIME_ZONE: Kernel = Kernel { name: "at_time_zone", returns: opposite, compute: shift };
+pub(crate) const AT_TIME_ZONE: Kernel =
+    Kernel { name: "at_time_zone", returns: opposite, compute: shift };
 
 fn opposite(source: &DataType) -> DataType {
     let DataType::Timestamp(unit, zone) = source else { return DataType::Null };

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 use super::scan;
 
 #[derive(Debug, PartialEq)]
-pub enum Step {
+pub(crate) enum Step {
     Key(String),
     /// A negative index counts from the end.
     Index(i64),
@@ -21,10 +21,10 @@ pub enum Step {
 }
 
 #[derive(Debug, PartialEq)]
-pub struct Path(pub(super) Vec<Step>);
+pub(crate) struct Path(pub(super) Vec<Step>);
 
 impl Path {
-    pub fn parse(text: &str) -> Result<Self> {
+    pub(crate) fn parse(text: &str) -> Result<Self> {
         if let Some(pointer) = text.strip_prefix('/') {
             let step = |part: &str| Step::Either(part.replace("~1", "/").replace("~0", "~"));
             return Ok(Self(pointer.split('/').map(step).collect()));
@@ -46,7 +46,7 @@ impl Path {
     }
 
     /// Fails if any part of the document is malformed. Of members with the same key, the first counts.
-    pub fn find<'a>(&self, document: &'a str) -> serde_json::Result<Option<&'a str>> {
+    pub(crate) fn find<'a>(&self, document: &'a str) -> serde_json::Result<Option<&'a str>> {
         scan::find(document, &self.0).or_else(|_| self.find_by_parsing(document))
     }
 
@@ -95,12 +95,12 @@ fn element(value: &str, index: i64) -> serde_json::Result<Option<&RawValue>> {
 }
 
 /// The elements of an array. Other values have none.
-pub fn elements(value: &str) -> serde_json::Result<Vec<&RawValue>> {
+pub(crate) fn elements(value: &str) -> serde_json::Result<Vec<&RawValue>> {
     if value.starts_with('[') { serde_json::from_str(value) } else { Ok(Vec::new()) }
 }
 
 /// The members of an object, in their order. Other values have none.
-pub fn members(value: &str) -> serde_json::Result<Vec<(String, &RawValue)>> {
+pub(crate) fn members(value: &str) -> serde_json::Result<Vec<(String, &RawValue)>> {
     if !value.starts_with('{') {
         return Ok(Vec::new());
     }

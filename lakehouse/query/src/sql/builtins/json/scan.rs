@@ -11,10 +11,10 @@ const ONES: u64 = u64::MAX / 255;
 
 /// The scanner has given up.
 #[derive(Debug, PartialEq)]
-pub struct Undecided;
+pub(crate) struct Undecided;
 
 /// The text of the value at `path`. Of members with the same key, the first counts.
-pub fn find<'a>(document: &'a str, path: &[Step]) -> Result<Option<&'a str>, Undecided> {
+pub(crate) fn find<'a>(document: &'a str, path: &[Step]) -> Result<Option<&'a str>, Undecided> {
     let mut scanner = Scanner { text: document, found: None };
     match scanner.value(scanner.skip_spaces(0), Some(path), 0) {
         Some(end) if scanner.skip_spaces(end) == document.len() => Ok(scanner.found),

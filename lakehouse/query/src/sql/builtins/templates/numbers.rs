@@ -14,7 +14,7 @@ use crate::sql::builtins::kernel::{Kernel, LastParsed};
 const PLACES_MAX: usize = 100;
 
 /// `(number, pattern)`, where the number is a double or text.
-pub const WRITE: Kernel =
+pub(crate) const WRITE: Kernel =
     Kernel { name: "write_number", returns: |_| DataType::Utf8, compute: all };
 
 #[derive(Clone, Copy, Default, PartialEq)]

@@ -4,15 +4,15 @@
 use datafusion::common::exec_err;
 use datafusion::error::Result;
 
-pub const MONTHS: &str =
+pub(crate) const MONTHS: &str =
     "January February March April May June July August September October November December";
-pub const WEEKDAYS: &str = "Monday Tuesday Wednesday Thursday Friday Saturday Sunday";
+pub(crate) const WEEKDAYS: &str = "Monday Tuesday Wednesday Thursday Friday Saturday Sunday";
 /// The Julian day before 0001-01-01.
-pub const JULIAN_DAYS_BEFORE_ERA: i64 = 1_721_425;
+pub(crate) const JULIAN_DAYS_BEFORE_ERA: i64 = 1_721_425;
 
 /// What a keyword stands for. The units of a date come before `Hour`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Unit {
+pub(crate) enum Unit {
     Century,
     Year,
     IsoYear,
@@ -66,14 +66,14 @@ const KEYWORDS: &[(&str, Unit, usize)] = {
 
 impl Unit {
     /// Whether it is written with digits alone.
-    pub fn is_number(self) -> bool {
+    pub(crate) fn is_number(self) -> bool {
         use Unit::{Era, Meridiem, MonthName, Offset, OffsetHour, WeekdayName, Zone};
         !matches!(self, Era | Meridiem | MonthName | Offset | OffsetHour | WeekdayName | Zone)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Case {
+pub(crate) enum Case {
     Upper,
     Capitalized,
     Lower,
@@ -90,7 +90,7 @@ impl Case {
         }
     }
 
-    pub fn apply(self, capitalized: &str) -> String {
+    pub(crate) fn apply(self, capitalized: &str) -> String {
         match self {
             Self::Upper => capitalized.to_uppercase(),
             Self::Capitalized => capitalized.to_owned(),
@@ -100,7 +100,7 @@ impl Case {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Field {
+pub(crate) struct Field {
     pub keyword: &'static str,
     pub unit: Unit,
     pub width: usize,
@@ -112,12 +112,12 @@ pub struct Field {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub enum Item {
+pub(crate) enum Item {
     Field(Field),
     Literal(char),
 }
 
-pub fn parse(pattern: &str) -> Result<Vec<Item>> {
+pub(crate) fn parse(pattern: &str) -> Result<Vec<Item>> {
     let upper = pattern.to_ascii_uppercase();
     if upper.contains("HH:MM") || upper.contains("HH24:MM") || upper.contains("MM:SS") {
         return exec_err!("MM is the month in the pattern '{pattern}'; write a time as HH24:MI:SS");
@@ -140,7 +140,7 @@ pub fn parse(pattern: &str) -> Result<Vec<Item>> {
 }
 
 /// Takes `word` in any letter case from the start of `rest`, and returns it as it was written.
-pub fn take<'a>(rest: &mut &'a str, word: &str) -> Option<&'a str> {
+pub(crate) fn take<'a>(rest: &mut &'a str, word: &str) -> Option<&'a str> {
     let (start, after) = rest.split_at_checked(word.len())?;
     if !start.eq_ignore_ascii_case(word) {
         return None;
@@ -150,7 +150,7 @@ pub fn take<'a>(rest: &mut &'a str, word: &str) -> Option<&'a str> {
 }
 
 /// Takes one character, or text in double quotes.
-pub fn literal(rest: &mut &str) -> String {
+pub(crate) fn literal(rest: &mut &str) -> String {
     if take(rest, "\\\"").is_some() {
         return "\"".to_owned();
     }

@@ -18,10 +18,10 @@ use crate::sql::builtins::temporal::timestamptz;
 const PIVOT_YEAR: u32 = 2020;
 
 /// `(text, pattern)`.
-pub const DATE: Kernel =
+pub(crate) const DATE: Kernel =
     Kernel { name: "read_date", returns: |_| DataType::Date32, compute: dates };
 /// `(text, pattern)`.
-pub const TIMESTAMP: Kernel =
+pub(crate) const TIMESTAMP: Kernel =
     Kernel { name: "read_timestamp", returns: |_| timestamptz(), compute: timestamps };
 
 fn dates(args: &[ArrayRef]) -> Result<ArrayRef> {

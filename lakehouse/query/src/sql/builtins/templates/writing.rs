@@ -20,11 +20,12 @@ const SECOND_MICROSECONDS: i64 = 1_000_000;
 const DAY_MICROSECONDS: i64 = 86_400 * SECOND_MICROSECONDS;
 
 /// `(time, pattern)`, where the time is an interval or counts microseconds.
-pub const WRITE: Kernel = Kernel { name: "write_time", returns: |_| DataType::Utf8, compute: all };
+pub(crate) const WRITE: Kernel =
+    Kernel { name: "write_time", returns: |_| DataType::Utf8, compute: all };
 
 /// A point in time if it has a date, and otherwise a length of time.
 #[derive(Default)]
-pub struct Parts {
+pub(crate) struct Parts {
     date: Option<NaiveDate>,
     months: i64,
     days: i64,
@@ -75,7 +76,7 @@ impl Parts {
     }
 
     /// A timestamp in microseconds since 1970.
-    pub fn of(timestamp: i64, zone: Option<Tz>) -> Option<Self> {
+    pub(crate) fn of(timestamp: i64, zone: Option<Tz>) -> Option<Self> {
         let utc = DateTime::from_timestamp_micros(timestamp)?.naive_utc();
         let offset = zone.map(|zone| zone.offset_from_utc_datetime(&utc).fix());
         let local = offset.map_or(Some(utc), |offset| utc.checked_add_offset(offset))?;
@@ -87,7 +88,7 @@ impl Parts {
         })
     }
 
-    pub fn write(&self, items: &[Item]) -> Result<String> {
+    pub(crate) fn write(&self, items: &[Item]) -> Result<String> {
         let mut text = String::new();
         for item in items {
             match item {

@@ -19,9 +19,9 @@ use crate::sql::passes::convert::rewrite_expressions;
 use crate::sql::passes::repeatable::RANKS;
 
 /// Common aggregates that are known to be null for an empty input.
-pub const NULL_WITHOUT_ROWS: [&str; 4] = ["min", "max", "sum", "avg"];
+pub(crate) const NULL_WITHOUT_ROWS: [&str; 4] = ["min", "max", "sum", "avg"];
 
-pub fn name_of(call: &Expr) -> &str {
+pub(crate) fn name_of(call: &Expr) -> &str {
     match call {
         Expr::Alias(alias) => name_of(&alias.expr),
         Expr::AggregateFunction(call) => call.func.name(),
@@ -30,7 +30,7 @@ pub fn name_of(call: &Expr) -> &str {
 }
 
 /// Resolving `grouping()` removes a hidden column, so it must precede the projections that list all columns.
-pub fn resolve_grouping(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn resolve_grouping(plan: LogicalPlan) -> Result<LogicalPlan> {
     let plan = ResolveGroupingFunction::new().analyze(plan, &ConfigOptions::default())?;
     let plan = plan.transform_up_with_subqueries(|node| match node {
         LogicalPlan::Window(_) => node.recompute_schema().map(Transformed::yes),
@@ -40,7 +40,10 @@ pub fn resolve_grouping(plan: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 /// Gives the order of a sorted input to the aggregates and windows that show it. The optimiser would drop the sort.
-pub fn keep_order(rewriter: &Rewriter, node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn keep_order(
+    rewriter: &Rewriter,
+    node: LogicalPlan,
+) -> Result<Transformed<LogicalPlan>> {
     let input = match &node {
         LogicalPlan::Aggregate(it) if it.aggr_expr.iter().map(name_of).any(collects) => &it.input,
         LogicalPlan::Window(it) if it.window_expr.iter().all(can_take_order) => &it.input,
@@ -79,7 +82,7 @@ fn can_take_order(call: &Expr) -> bool {
 }
 
 /// An aggregate of only outer columns belongs to the outer query. This refuses those that `syntax` could not move there.
-pub fn check_level(node: &LogicalPlan) -> Result<()> {
+pub(crate) fn check_level(node: &LogicalPlan) -> Result<()> {
     let LogicalPlan::Aggregate(aggregate) = node else { return Ok(()) };
     let is_outer =
         |it: &Expr| it.contains_outer() && !it.any_column_refs() && !scope::has_subquery(it);
@@ -93,7 +96,7 @@ pub fn check_level(node: &LogicalPlan) -> Result<()> {
 }
 
 /// The input of `aggregate` has the key as its last column, and so has the result.
-pub fn by_key(domain: &Domain<'_>, aggregate: &Aggregate) -> Result<LogicalPlan> {
+pub(crate) fn by_key(domain: &Domain<'_>, aggregate: &Aggregate) -> Result<LogicalPlan> {
     let Aggregate { input, group_expr, aggr_expr, schema, .. } = aggregate;
     let (mut columns, key) = (build::columns(schema), build::last_column(input));
     let groups = [key.clone()].into_iter().chain(group_expr.iter().cloned()).collect();

@@ -12,38 +12,44 @@ use datafusion::logical_expr::{
     Subquery, Union, Window,
 };
 
-pub fn columns(schema: &DFSchema) -> Vec<Expr> {
+pub(crate) fn columns(schema: &DFSchema) -> Vec<Expr> {
     schema.columns().into_iter().map(Expr::Column).collect()
 }
 
-pub fn column(plan: &LogicalPlan, position: usize) -> Expr {
+pub(crate) fn column(plan: &LogicalPlan, position: usize) -> Expr {
     Expr::Column(plan.schema().qualified_field(position).into())
 }
 
-pub fn last_column(plan: &LogicalPlan) -> Expr {
+pub(crate) fn last_column(plan: &LogicalPlan) -> Expr {
     column(plan, plan.schema().fields().len() - 1)
 }
 
 /// Whether `schema` has all columns that `expr` reads outside its subqueries.
-pub fn provides(schema: &DFSchema, expr: &Expr) -> bool {
+pub(crate) fn provides(schema: &DFSchema, expr: &Expr) -> bool {
     expr.column_refs().into_iter().all(|column| schema.has_column(column))
 }
 
-pub fn project(input: LogicalPlan, exprs: impl IntoIterator<Item = Expr>) -> Result<LogicalPlan> {
+pub(crate) fn project(
+    input: LogicalPlan,
+    exprs: impl IntoIterator<Item = Expr>,
+) -> Result<LogicalPlan> {
     Projection::try_new(exprs.into_iter().collect(), Arc::new(input)).map(LogicalPlan::Projection)
 }
 
-pub fn extend(input: LogicalPlan, added: impl IntoIterator<Item = Expr>) -> Result<LogicalPlan> {
+pub(crate) fn extend(
+    input: LogicalPlan,
+    added: impl IntoIterator<Item = Expr>,
+) -> Result<LogicalPlan> {
     let own = columns(input.schema());
     project(input, own.into_iter().chain(added))
 }
 
 /// `exprs`, of which the first get the names of `schema`.
-pub fn named(exprs: Vec<Expr>, schema: &DFSchema) -> Vec<Expr> {
+pub(crate) fn named(exprs: Vec<Expr>, schema: &DFSchema) -> Vec<Expr> {
     named_as(exprs, schema.columns())
 }
 
-pub fn named_as(mut exprs: Vec<Expr>, names: Vec<Column>) -> Vec<Expr> {
+pub(crate) fn named_as(mut exprs: Vec<Expr>, names: Vec<Column>) -> Vec<Expr> {
     for (expr, name) in exprs.iter_mut().zip(names) {
         if expr.try_as_col() != Some(&name) {
             *expr = std::mem::take(expr).unalias().alias_qualified(name.relation, name.name);
@@ -52,13 +58,13 @@ pub fn named_as(mut exprs: Vec<Expr>, names: Vec<Column>) -> Vec<Expr> {
     exprs
 }
 
-pub fn rename(input: LogicalPlan, schema: &DFSchema) -> Result<LogicalPlan> {
+pub(crate) fn rename(input: LogicalPlan, schema: &DFSchema) -> Result<LogicalPlan> {
     let exprs = named(columns(input.schema()), schema);
     project(input, exprs)
 }
 
 /// Renames the columns for which `new_name` returns a name, if there are any.
-pub fn rename_some(
+pub(crate) fn rename_some(
     input: LogicalPlan,
     new_name: impl Fn(&Column) -> Option<Column>,
 ) -> Result<LogicalPlan> {
@@ -74,23 +80,27 @@ pub fn rename_some(
 }
 
 /// Names the columns by their positions.
-pub fn prefix(input: LogicalPlan, prefix: &str) -> Result<LogicalPlan> {
+pub(crate) fn prefix(input: LogicalPlan, prefix: &str) -> Result<LogicalPlan> {
     let exprs = columns(input.schema()).into_iter().enumerate();
     project(input, exprs.map(|(position, column)| column.alias(format!("{prefix}_{position}"))))
 }
 
-pub fn filter(input: LogicalPlan, condition: Option<Expr>) -> Result<LogicalPlan> {
+pub(crate) fn filter(input: LogicalPlan, condition: Option<Expr>) -> Result<LogicalPlan> {
     match condition {
         Some(condition) => Filter::try_new(condition, Arc::new(input)).map(LogicalPlan::Filter),
         None => Ok(input),
     }
 }
 
-pub fn aggregate(input: LogicalPlan, keys: Vec<Expr>, calls: Vec<Expr>) -> Result<LogicalPlan> {
+pub(crate) fn aggregate(
+    input: LogicalPlan,
+    keys: Vec<Expr>,
+    calls: Vec<Expr>,
+) -> Result<LogicalPlan> {
     Aggregate::try_new(Arc::new(input), keys, calls).map(LogicalPlan::Aggregate)
 }
 
-pub fn join(
+pub(crate) fn join(
     left: LogicalPlan,
     kind: JoinType,
     right: LogicalPlan,
@@ -102,7 +112,7 @@ pub fn join(
 }
 
 /// `UNION ALL`, with columns that are named after `name`.
-pub fn union(inputs: Vec<LogicalPlan>, name: &str) -> Result<LogicalPlan> {
+pub(crate) fn union(inputs: Vec<LogicalPlan>, name: &str) -> Result<LogicalPlan> {
     let inputs = inputs.into_iter().map(|input| prefix(input, name).map(Arc::new));
     let inputs: Vec<_> = inputs.collect::<Result<_>>()?;
     if let [only] = &inputs[..] {
@@ -112,7 +122,7 @@ pub fn union(inputs: Vec<LogicalPlan>, name: &str) -> Result<LogicalPlan> {
 }
 
 /// Adds `row_number() OVER (PARTITION BY keys ORDER BY order) AS name`.
-pub fn number(
+pub(crate) fn number(
     input: LogicalPlan,
     keys: Vec<Expr>,
     order: Vec<SortExpr>,
@@ -127,16 +137,16 @@ pub fn number(
 }
 
 /// As the input of a join, this node makes `plan` lateral.
-pub fn subquery(plan: LogicalPlan) -> LogicalPlan {
+pub(crate) fn subquery(plan: LogicalPlan) -> LogicalPlan {
     LogicalPlan::Subquery(subquery_of(plan))
 }
 
-pub fn subquery_of(plan: LogicalPlan) -> Subquery {
+pub(crate) fn subquery_of(plan: LogicalPlan) -> Subquery {
     let outer_ref_columns = plan.all_out_ref_exprs();
     Subquery { subquery: Arc::new(plan), outer_ref_columns, spans: Spans::new() }
 }
 
 /// Replaces the only input of a node, and leaves its schema as it was.
-pub fn with_input(node: LogicalPlan, input: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn with_input(node: LogicalPlan, input: LogicalPlan) -> Result<LogicalPlan> {
     Ok(node.map_children(|_| Ok(Transformed::yes(input.clone())))?.data)
 }

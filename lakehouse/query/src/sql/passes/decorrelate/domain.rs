@@ -22,7 +22,7 @@ use crate::sql::passes::convert::{rewrite_expressions, rewrite_windows};
 use crate::sql::passes::materialized::{Materialized, is_scan, replace_scans};
 use crate::sql::passes::subqueries::{has_expression, has_node};
 
-pub struct Domain<'a> {
+pub(crate) struct Domain<'a> {
     pub rewriter: &'a Rewriter,
     /// The key, and then the values, under the unique names by which the subquery refers to them.
     pub rows: LogicalPlan,
@@ -44,7 +44,7 @@ impl Domain<'_> {
     }
 
     /// The keys, in a column with a new name.
-    pub fn keys(&self) -> Result<LogicalPlan> {
+    pub(crate) fn keys(&self) -> Result<LogicalPlan> {
         build::project(self.rows.clone(), [self.new_key()])
     }
 
@@ -67,7 +67,7 @@ impl Domain<'_> {
     }
 
     /// The rows of `plan` for every key. They have the columns of `plan`, and then the key.
-    pub fn push(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
+    pub(crate) fn push(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
         memory::check()?;
         if !self.is_read_in(&plan) {
             return build::join(plan, JoinType::Inner, self.keys()?, None);

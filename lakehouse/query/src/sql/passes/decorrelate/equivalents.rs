@@ -27,7 +27,7 @@ fn row_count(args: &[ArrayRef]) -> Result<ArrayRef> {
     Ok(Arc::clone(&args[0]))
 }
 
-pub fn of(rewriter: &Rewriter, node: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn of(rewriter: &Rewriter, node: LogicalPlan) -> Result<LogicalPlan> {
     match node {
         LogicalPlan::Limit(node) => limit(rewriter, node),
         LogicalPlan::Values(node) => values(rewriter, node),
@@ -59,7 +59,10 @@ fn limit(rewriter: &Rewriter, limit: Limit) -> Result<LogicalPlan> {
 }
 
 /// `plan` with the keys by which it is sorted as further columns, and its order in terms of those.
-pub fn with_order(rewriter: &Rewriter, plan: LogicalPlan) -> Result<(LogicalPlan, Vec<SortExpr>)> {
+pub(crate) fn with_order(
+    rewriter: &Rewriter,
+    plan: LogicalPlan,
+) -> Result<(LogicalPlan, Vec<SortExpr>)> {
     let (mut rows, mut order) = match plan {
         LogicalPlan::Sort(Sort { expr, input, fetch: None }) => {
             let keys =
@@ -91,7 +94,7 @@ pub fn with_order(rewriter: &Rewriter, plan: LogicalPlan) -> Result<(LogicalPlan
 }
 
 /// The order of a sorted input breaks the ties of the node's own.
-pub fn distinct_on(rewriter: &Rewriter, node: DistinctOn) -> Result<LogicalPlan> {
+pub(crate) fn distinct_on(rewriter: &Rewriter, node: DistinctOn) -> Result<LogicalPlan> {
     let (rows, earlier) = with_order(rewriter, Arc::unwrap_or_clone(node.input))?;
     let rows = sort(rows, [node.sort_expr.unwrap_or_default(), earlier].concat());
     let ((rows, order), name) = (with_order(rewriter, rows)?, rewriter.name("row"));

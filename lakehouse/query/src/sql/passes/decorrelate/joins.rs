@@ -15,25 +15,25 @@ use super::storage::Storage;
 use super::{Rewriter, build, lists, scope};
 
 /// Whether the right side reads columns of the left.
-pub fn is_lateral(join: &Join) -> Result<bool> {
+pub(crate) fn is_lateral(join: &Join) -> Result<bool> {
     if !join.right.exists(|node| Ok(matches!(node, LogicalPlan::Subquery(_))))? {
         return Ok(false);
     }
     Ok(scope::outer_columns(&join.right)?.iter().any(|it| scope::defines(join.left.schema(), it)))
 }
 
-pub fn is_product(join: &Join) -> bool {
+pub(crate) fn is_product(join: &Join) -> bool {
     join.join_type == JoinType::Inner && join.on.is_empty() && join.filter.is_none()
 }
 
 /// Whether `plan` is a chain of joins of which one may need a domain.
-pub fn has_domain(plan: &LogicalPlan) -> Result<bool> {
+pub(crate) fn has_domain(plan: &LogicalPlan) -> Result<bool> {
     let LogicalPlan::Join(join) = plan else { return Ok(false) };
     Ok(join.filter.iter().any(scope::has_subquery) || is_lateral(join)? || has_domain(&join.left)?)
 }
 
 /// Moves those of the conditions above a join into its sides that can be applied there.
-pub fn filter_sides(join: &mut Join, conditions: &mut Vec<Expr>) -> Result<()> {
+pub(crate) fn filter_sides(join: &mut Join, conditions: &mut Vec<Expr>) -> Result<()> {
     let may_filter_left = matches!(join.join_type, JoinType::Inner | JoinType::Left);
     let may_filter_right = join.join_type == JoinType::Inner && !is_lateral(join)?;
     for (side, may_filter) in
@@ -51,7 +51,7 @@ pub fn filter_sides(join: &mut Join, conditions: &mut Vec<Expr>) -> Result<()> {
 }
 
 /// Rewrites a join and its sides.
-pub fn rewrite(rewriter: &Rewriter, mut join: Join) -> Result<LogicalPlan> {
+pub(crate) fn rewrite(rewriter: &Rewriter, mut join: Join) -> Result<LogicalPlan> {
     if is_lateral(&join)? {
         return lateral(rewriter, join);
     }

@@ -15,7 +15,7 @@ fn has_unnest(plan: &LogicalPlan) -> Result<bool> {
 }
 
 /// `None` if the join has another form.
-pub fn unnest_join(join: &Join) -> Result<Option<LogicalPlan>> {
+pub(crate) fn unnest_join(join: &Join) -> Result<Option<LogicalPlan>> {
     let keys = join.on.iter().map(|(left, right)| left.clone().eq(right.clone()));
     let condition = conjunction(keys.chain(join.filter.clone())).filter(|it| *it != lit(true));
     let is_outer = match join.join_type {

@@ -27,7 +27,7 @@ fn encode(columns: &[ArrayRef]) -> Result<ArrayRef> {
     Ok(Arc::new(LargeBinaryArray::from_iter_values(rows.iter())))
 }
 
-pub struct Outer<'a> {
+pub(crate) struct Outer<'a> {
     pub rewriter: &'a Rewriter,
     pub rows: LogicalPlan,
     pub storage: Storage,
@@ -39,7 +39,7 @@ pub struct Outer<'a> {
 }
 
 /// The results of a subquery for all outer rows.
-pub struct Results {
+pub(crate) struct Results {
     /// The subquery's columns, and then the key.
     pub rows: LogicalPlan,
     /// The key of an outer row.
@@ -47,7 +47,7 @@ pub struct Results {
 }
 
 impl<'a> Outer<'a> {
-    pub fn new(rewriter: &'a Rewriter, rows: LogicalPlan, place: Place) -> Self {
+    pub(crate) fn new(rewriter: &'a Rewriter, rows: LogicalPlan, place: Place) -> Self {
         Self {
             rewriter,
             rows,
@@ -58,24 +58,29 @@ impl<'a> Outer<'a> {
         }
     }
 
-    pub fn finish(self) -> LogicalPlan {
+    pub(crate) fn finish(self) -> LogicalPlan {
         self.storage.around(self.rows)
     }
 
     /// Computes `expr` as a new column.
-    pub fn add(&mut self, expr: Expr) -> Result<Expr> {
+    pub(crate) fn add(&mut self, expr: Expr) -> Result<Expr> {
         let name = self.rewriter.name("value");
         self.rows = build::extend(self.rows.clone(), [expr.alias(&name)])?;
         Ok(ident(name))
     }
 
-    pub fn join(&mut self, kind: JoinType, right: LogicalPlan, condition: Expr) -> Result<()> {
+    pub(crate) fn join(
+        &mut self,
+        kind: JoinType,
+        right: LogicalPlan,
+        condition: Expr,
+    ) -> Result<()> {
         self.rows = build::join(self.rows.clone(), kind, right, Some(condition))?;
         Ok(())
     }
 
     /// Replaces the subqueries in `expr`, whose value matters only in rows for which `guard` is true.
-    pub fn replace(&mut self, expr: Expr, guard: Option<&Expr>) -> Result<Expr> {
+    pub(crate) fn replace(&mut self, expr: Expr, guard: Option<&Expr>) -> Result<Expr> {
         if !scope::has_subquery(&expr) {
             return Ok(expr);
         }
@@ -147,7 +152,11 @@ impl<'a> Outer<'a> {
     }
 
     /// Evaluates a subquery for the rows for which `guard` is true.
-    pub fn results(&mut self, subquery: LogicalPlan, guard: Option<&Expr>) -> Result<Results> {
+    pub(crate) fn results(
+        &mut self,
+        subquery: LogicalPlan,
+        guard: Option<&Expr>,
+    ) -> Result<Results> {
         let (rewriter, mut read) = (self.rewriter, scope::outer_columns(&subquery)?);
         let key_name = rewriter.name("outer");
         if read.is_empty() {
@@ -187,7 +196,7 @@ impl<'a> Outer<'a> {
 }
 
 /// `expr` where `guard` is true, and null elsewhere.
-pub fn guarded(expr: Expr, guard: Option<&Expr>) -> Result<Expr> {
+pub(crate) fn guarded(expr: Expr, guard: Option<&Expr>) -> Result<Expr> {
     match guard {
         Some(guard) => when(guard.clone(), expr).end(),
         None => Ok(expr),

@@ -16,7 +16,7 @@ use super::{build, scope};
 use crate::sql::builtins::kernel::Kernel;
 use crate::sql::passes::convert::rewrite_expressions;
 
-pub const OUTER_AGGREGATE: Kernel = Kernel {
+pub(crate) const OUTER_AGGREGATE: Kernel = Kernel {
     name: "$outer_aggregate",
     returns: DataType::clone,
     compute: |_| plan_err!("an aggregate of an outer query is not allowed here"),
@@ -27,7 +27,7 @@ fn arguments(expr: &Expr) -> &[Expr] {
 }
 
 /// Removes the marks of the aggregates that the input of `node` computes.
-pub fn resolve(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn resolve(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     if !node.expressions().iter().any(scope::has_subquery) {
         return Ok(Transformed::no(node));
     }

@@ -18,15 +18,15 @@ use crate::sql::passes::convert::rewrite_expressions;
 use crate::sql::syntax::function_calls::{call, row_members};
 
 /// `(EXISTS subquery, operator, quantifier, members...)`.
-pub const ROW_COMPARISON: Kernel = Kernel {
+pub(crate) const ROW_COMPARISON: Kernel = Kernel {
     name: "$row_comparison",
     returns: |_| DataType::Boolean,
     compute: |_| plan_err!("a row cannot be compared with a subquery here"),
 };
 /// `(members...)`: the operand of a resolved comparison with `ANY` or `ALL`.
-pub const WITH_EACH_ROW: Kernel = Kernel { name: "$with_each_row", ..ROW_COMPARISON };
+pub(crate) const WITH_EACH_ROW: Kernel = Kernel { name: "$with_each_row", ..ROW_COMPARISON };
 /// The same for a subquery that may have only one row.
-pub const WITH_ONLY_ROW: Kernel = Kernel { name: "$with_only_row", ..ROW_COMPARISON };
+pub(crate) const WITH_ONLY_ROW: Kernel = Kernel { name: "$with_only_row", ..ROW_COMPARISON };
 
 const ANY: &str = "any";
 const ALL: &str = "all";
@@ -45,7 +45,7 @@ fn operator(text: &str) -> Option<Operator> {
 }
 
 /// The replacement for `expr`, if that compares a row with a subquery.
-pub fn restate(expr: &ast::Expr) -> Option<ast::Expr> {
+pub(crate) fn restate(expr: &ast::Expr) -> Option<ast::Expr> {
     use ast::Expr::{AllOp, AnyOp, BinaryOp, Subquery};
     let planned = |op: &BinaryOperator| operator(&op.to_string());
     let (row, op, quantifier, subquery) = match expr {
@@ -75,7 +75,7 @@ pub fn restate(expr: &ast::Expr) -> Option<ast::Expr> {
 }
 
 /// Replaces the calls of [`ROW_COMPARISON`] in one node.
-pub fn resolve(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn resolve(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     if !node.expressions().iter().any(scope::has_subquery) {
         return Ok(Transformed::no(node));
     }
@@ -119,7 +119,7 @@ fn comparison(args: &[Expr]) -> Result<Expr> {
 }
 
 /// `(left) op (right)`. An order is decided by the first pair that is not equal, and is null if that has a null.
-pub fn compare(left: &[Expr], op: Operator, right: Vec<Expr>) -> Option<Expr> {
+pub(crate) fn compare(left: &[Expr], op: Operator, right: Vec<Expr>) -> Option<Expr> {
     let mut pairs = left.iter().cloned().zip(right).rev();
     let last = pairs.next().map(|(left, right)| binary_expr(left, op, right))?;
     Some(pairs.fold(last, |later, (left, right)| match op {

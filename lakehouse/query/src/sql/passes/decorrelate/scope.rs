@@ -12,7 +12,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan, Subquery};
 use super::build;
 use crate::sql::passes::convert::rewrite_expressions;
 
-pub fn subquery_of(expr: &Expr) -> Option<&Subquery> {
+pub(crate) fn subquery_of(expr: &Expr) -> Option<&Subquery> {
     match expr {
         Expr::ScalarSubquery(subquery) => Some(subquery),
         Expr::Exists(exists) => Some(&exists.subquery),
@@ -22,7 +22,7 @@ pub fn subquery_of(expr: &Expr) -> Option<&Subquery> {
     }
 }
 
-pub fn subquery_of_mut(expr: &mut Expr) -> Option<&mut Subquery> {
+pub(crate) fn subquery_of_mut(expr: &mut Expr) -> Option<&mut Subquery> {
     match expr {
         Expr::ScalarSubquery(subquery) => Some(subquery),
         Expr::Exists(exists) => Some(&mut exists.subquery),
@@ -32,23 +32,23 @@ pub fn subquery_of_mut(expr: &mut Expr) -> Option<&mut Subquery> {
     }
 }
 
-pub fn has_subquery(expr: &Expr) -> bool {
+pub(crate) fn has_subquery(expr: &Expr) -> bool {
     matches!(expr.exists(|expr| Ok(subquery_of(expr).is_some())), Ok(true))
 }
 
 /// An outer reference has the exact qualifier of its column, so one without a qualifier matches no table's column.
-pub fn defines(schema: &DFSchema, column: &Column) -> bool {
+pub(crate) fn defines(schema: &DFSchema, column: &Column) -> bool {
     schema
         .iter()
         .any(|(table, field)| *field.name() == column.name && table == column.relation.as_ref())
 }
 
-pub fn is_correlated(plan: &LogicalPlan) -> Result<bool> {
+pub(crate) fn is_correlated(plan: &LogicalPlan) -> Result<bool> {
     Ok(!outer_columns(plan)?.is_empty())
 }
 
 /// The distinct columns that `plan` reads from outside itself.
-pub fn outer_columns(plan: &LogicalPlan) -> Result<Vec<Column>> {
+pub(crate) fn outer_columns(plan: &LogicalPlan) -> Result<Vec<Column>> {
     let found = RefCell::new(Vec::new());
     rename(plan.clone(), &|column| {
         let mut found = found.borrow_mut();
@@ -63,7 +63,7 @@ pub fn outer_columns(plan: &LogicalPlan) -> Result<Vec<Column>> {
 type NewName<'a> = &'a dyn Fn(&Column) -> Option<Column>;
 
 /// Renames the references to columns outside `plan`.
-pub fn rename(plan: LogicalPlan, new_name: NewName<'_>) -> Result<LogicalPlan> {
+pub(crate) fn rename(plan: LogicalPlan, new_name: NewName<'_>) -> Result<LogicalPlan> {
     Ok(Scope { new_name, visible: Vec::new(), beside: Vec::new() }.visit(plan)?.data)
 }
 
@@ -119,7 +119,7 @@ impl Scope<'_> {
 }
 
 /// Passes the columns that a subquery in `ORDER BY` reads through the select list, as DataFusion does for other keys.
-pub fn expose_to_sort(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn expose_to_sort(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let LogicalPlan::Sort(sort) = &node else { return Ok(Transformed::no(node)) };
     let LogicalPlan::Projection(select) = &*sort.input else { return Ok(Transformed::no(node)) };
     let mut missing = Vec::new();

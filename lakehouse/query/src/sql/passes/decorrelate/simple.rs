@@ -13,7 +13,7 @@ use crate::sql::builtins::conversions::type_of;
 
 /// Where a subquery stands. DataFusion plans joins only for those in filters and projections.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub(crate) enum Place {
     Filter,
     Projection,
     /// In `ON`, where it may need the other side's columns too.
@@ -22,7 +22,7 @@ pub enum Place {
 }
 
 /// Whether DataFusion can evaluate one of the conditions that a filter on `outer` combines with `AND`.
-pub fn is_condition(condition: &Expr, outer: &DFSchema) -> Result<bool> {
+pub(crate) fn is_condition(condition: &Expr, outer: &DFSchema) -> Result<bool> {
     // Only here is null as good as false.
     if let Expr::InSubquery(among) = condition
         && !among.negated
@@ -36,7 +36,7 @@ pub fn is_condition(condition: &Expr, outer: &DFSchema) -> Result<bool> {
 }
 
 /// Whether DataFusion can evaluate `expr`, apart from its operands.
-pub fn is_simple(expr: &Expr, outer: &DFSchema, place: Place) -> Result<bool> {
+pub(crate) fn is_simple(expr: &Expr, outer: &DFSchema, place: Place) -> Result<bool> {
     let Some(subquery) = scope::subquery_of(expr) else { return Ok(true) };
     let plan = &*subquery.subquery;
     match expr {

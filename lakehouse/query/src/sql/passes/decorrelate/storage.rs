@@ -16,11 +16,11 @@ use crate::sql::passes::subqueries::{
 
 /// Stored results, each of which may read earlier ones.
 #[derive(Default)]
-pub struct Storage(Vec<Materialized>);
+pub(crate) struct Storage(Vec<Materialized>);
 
 impl Storage {
     /// A plan that reads the stored rows of `plan`.
-    pub fn store(&mut self, name: &str, plan: LogicalPlan) -> LogicalPlan {
+    pub(crate) fn store(&mut self, name: &str, plan: LogicalPlan) -> LogicalPlan {
         let stored = Materialized::new(name.to_owned(), plan);
         let scan = stored.scan();
         self.0.push(stored);
@@ -28,7 +28,11 @@ impl Storage {
     }
 
     /// A form of `plan` whose copies all have the same rows.
-    pub fn repeatable(&mut self, rewriter: &Rewriter, plan: LogicalPlan) -> Result<LogicalPlan> {
+    pub(crate) fn repeatable(
+        &mut self,
+        rewriter: &Rewriter,
+        plan: LogicalPlan,
+    ) -> Result<LogicalPlan> {
         if !has_node(&plan, &|node| !is_cheap(node)) && repeatable::is_proved(&plan) {
             return Ok(plan);
         }
@@ -51,7 +55,7 @@ impl Storage {
     }
 
     /// Provides the results to `plan`.
-    pub fn around(self, plan: LogicalPlan) -> LogicalPlan {
+    pub(crate) fn around(self, plan: LogicalPlan) -> LogicalPlan {
         self.0.into_iter().rev().fold(plan, |plan, stored| stored.around(plan))
     }
 }
@@ -66,12 +70,12 @@ fn is_cheap(node: &LogicalPlan) -> bool {
     }
 }
 
-pub fn is_volatile(plan: &LogicalPlan) -> bool {
+pub(crate) fn is_volatile(plan: &LogicalPlan) -> bool {
     has_node(plan, &|node| has_expression(node, &Expr::is_volatile_node))
 }
 
 /// The names of the columns that a statement returns, or reads by name or by position.
-pub fn used_names(plan: &LogicalPlan) -> Result<HashSet<String>> {
+pub(crate) fn used_names(plan: &LogicalPlan) -> Result<HashSet<String>> {
     let names_of = |plan: &LogicalPlan| plan.schema().columns().into_iter().map(|it| it.name);
     let mut names: HashSet<String> = names_of(plan).collect();
     for_each_node(plan, &mut |node| {

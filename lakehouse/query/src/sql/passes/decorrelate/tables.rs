@@ -11,7 +11,7 @@ use super::build;
 use crate::service::without_dependencies;
 
 /// Corrects the plan that DataFusion made of one such subquery.
-pub fn correct_table(plan: LogicalPlan, is_lateral: bool) -> Result<LogicalPlan> {
+pub(crate) fn correct_table(plan: LogicalPlan, is_lateral: bool) -> Result<LogicalPlan> {
     let plan = with_plain_names(plan)?;
     Ok(if is_lateral { build::subquery(without_keys(plan)?) } else { plan })
 }

@@ -33,7 +33,7 @@ fn only_row(args: &[ArrayRef]) -> Result<ArrayRef> {
 }
 
 /// Whether `schema` has all columns that `expr` and its subqueries read.
-pub fn can_compute(expr: &Expr, schema: &DFSchema) -> Result<bool> {
+pub(crate) fn can_compute(expr: &Expr, schema: &DFSchema) -> Result<bool> {
     let lacks_column = expr.exists(|expr| {
         let Some(subquery) = scope::subquery_of(expr) else { return Ok(false) };
         Ok(scope::outer_columns(&subquery.subquery)?.iter().any(|it| !scope::defines(schema, it)))
@@ -42,7 +42,7 @@ pub fn can_compute(expr: &Expr, schema: &DFSchema) -> Result<bool> {
 }
 
 /// The replacement of `expr`, whose subquery has these results.
-pub fn of(
+pub(crate) fn of(
     outer: &mut Outer<'_>,
     expr: &Expr,
     mut results: Results,

@@ -16,14 +16,14 @@ use crate::sql::passes::subqueries::for_each_node;
 
 /// The values of a column in its table, before any filter.
 #[derive(Clone, Copy)]
-pub struct Domain {
+pub(crate) struct Domain {
     pub table_rows: f64,
     /// The least and greatest value, in steps of the column's type.
     pub range: Option<(f64, f64)>,
 }
 
 impl Domain {
-    pub fn distinct(&self) -> f64 {
+    pub(crate) fn distinct(&self) -> f64 {
         let steps = self.range.map_or(f64::INFINITY, |(min, max)| max - min + 1.0);
         steps.min(self.table_rows).max(1.0)
     }
@@ -31,7 +31,7 @@ impl Domain {
 
 /// The result of a plan.
 #[derive(Clone)]
-pub struct Estimate {
+pub(crate) struct Estimate {
     pub rows: f64,
     /// In the order of the plan's schema.
     columns: Vec<Domain>,
@@ -51,7 +51,7 @@ impl Estimate {
     }
 
     /// The domain of an expression on the plan's `schema`.
-    pub fn domain(&self, expr: &Expr, schema: &DFSchema) -> Domain {
+    pub(crate) fn domain(&self, expr: &Expr, schema: &DFSchema) -> Domain {
         let known = match expr {
             Expr::Column(column) => {
                 let index = schema.maybe_index_of_column(column);
@@ -88,13 +88,13 @@ pub(super) fn matching_share(keys: impl Iterator<Item = (Key, Key)>) -> f64 {
 
 /// The statistics of each scan of one plan.
 #[derive(Default)]
-pub struct Estimator {
+pub(crate) struct Estimator {
     scans: Vec<(TableScan, Estimate)>,
     materialized: Vec<(MaterializedCteId, Estimate)>,
 }
 
 impl Estimator {
-    pub async fn load(plan: &LogicalPlan) -> Result<Self> {
+    pub(crate) async fn load(plan: &LogicalPlan) -> Result<Self> {
         let (mut scans, mut bodies) = (Vec::new(), Vec::new());
         for_each_node(plan, &mut |node| match node {
             LogicalPlan::TableScan(scan) => scans.push(scan.clone()),
@@ -115,7 +115,7 @@ impl Estimator {
     }
 
     /// `None` if the plan reads anything but Iceberg tables.
-    pub fn of(&self, plan: &LogicalPlan) -> Option<Estimate> {
+    pub(crate) fn of(&self, plan: &LogicalPlan) -> Option<Estimate> {
         let estimate = match plan {
             LogicalPlan::TableScan(scan) => {
                 let is_same = |it: &TableScan| Arc::ptr_eq(&it.source, &scan.source) && it == scan;

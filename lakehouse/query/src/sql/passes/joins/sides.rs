@@ -33,13 +33,13 @@ const SHARED_ROWS_MAX: f64 = 250_000.0;
 
 /// A rule of the physical optimiser, for one plan.
 #[derive(Debug, Default)]
-pub struct HashedSides {
+pub(crate) struct HashedSides {
     /// The rows of an input, by its columns and those of the opposite input. Of equal joins, the largest counts.
     rows: HashMap<(Names, Names), f64>,
 }
 
 impl HashedSides {
-    pub fn new(plan: &LogicalPlan, estimator: &Estimator) -> Self {
+    pub(crate) fn new(plan: &LogicalPlan, estimator: &Estimator) -> Self {
         let (mut sides, mut joins) = (Self::default(), 0);
         for_each_node(plan, &mut |node| {
             let (LogicalPlan::Join(join), ..JOINS_MAX) = (node, joins) else { return };
@@ -54,7 +54,7 @@ impl HashedSides {
     }
 
     /// `state` with this rule right after DataFusion's own choice, unless the plan has no joins.
-    pub fn added_to(self: &Arc<Self>, state: &SessionState) -> Option<SessionState> {
+    pub(crate) fn added_to(self: &Arc<Self>, state: &SessionState) -> Option<SessionState> {
         if self.rows.is_empty() {
             return None;
         }

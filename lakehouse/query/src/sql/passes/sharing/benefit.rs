@@ -16,7 +16,7 @@ const UNREDUCED_SHARE_MAX: f64 = 0.25;
 const LOOKED_UP_SHARE_MAX: f64 = 0.001;
 
 /// `plan` is a result of [`super::apply`].
-pub fn is_worthwhile(mut plan: &LogicalPlan, estimator: &Estimator) -> Result<bool> {
+pub(crate) fn is_worthwhile(mut plan: &LogicalPlan, estimator: &Estimator) -> Result<bool> {
     while let LogicalPlan::MaterializedCte(MaterializedCtePlan::Cte(shared)) = plan
         && shared.name != super::REPEATED
     {

@@ -19,7 +19,7 @@ const COMMON: [&str; 4] = ["weight", "direction", "filter", "limit"];
 
 /// A route, and its table function.
 #[derive(Clone, Copy, Debug)]
-pub enum TraversalKind {
+pub(crate) enum TraversalKind {
     /// The edges of some nodes.
     Neighbors,
     /// The nodes near some nodes.
@@ -48,7 +48,7 @@ impl TraversalKind {
 }
 
 /// The request that `values` describe. They are all arguments except for the table.
-pub fn graph_request(
+pub(crate) fn graph_request(
     query: &Query,
     scan: &TableScan,
     kind: TraversalKind,

@@ -28,7 +28,7 @@ const LOST: Kernel = Kernel {
 
 /// The `source_columns` and `source_fields` of a view's definition.
 #[derive(Default)]
-pub struct StoredColumns {
+pub(crate) struct StoredColumns {
     pub names: Vec<Vec<String>>,
     pub fields: Vec<Option<SourceFields>>,
     /// Those that the sources no longer have.
@@ -84,7 +84,7 @@ impl StoredColumns {
     }
 
     /// A lost column that the view's analysed plan needs.
-    pub fn find_lost(&self, plan: &LogicalPlan) -> Result<Option<&String>> {
+    pub(crate) fn find_lost(&self, plan: &LogicalPlan) -> Result<Option<&String>> {
         if self.lost.is_empty() {
             return Ok(None);
         }

@@ -19,7 +19,7 @@ const DEPTH_MAX: usize = 32;
 const USES_MAX: usize = 1000;
 
 /// What the planners of one statement share.
-pub struct Sources {
+pub(crate) struct Sources {
     /// The snapshots that they read.
     pub snapshots: Vec<(TableName, Option<i64>)>,
     loaded: BTreeMap<TableName, Source>,
@@ -42,7 +42,7 @@ struct ViewUse {
 }
 
 impl Sources {
-    pub fn new(query: &Query) -> Self {
+    pub(crate) fn new(query: &Query) -> Self {
         Self {
             snapshots: Vec::new(),
             loaded: BTreeMap::new(),
@@ -53,17 +53,17 @@ impl Sources {
     }
 
     /// Makes the statement read this version of a table.
-    pub fn add_table(&mut self, table: &Arc<Table>) {
+    pub(crate) fn add_table(&mut self, table: &Arc<Table>) {
         self.loaded.insert(table.name.clone(), Source::Table(Arc::clone(table)));
     }
 
     /// What completes the names in the text that is being planned.
-    pub fn defaults(&self) -> &NameDefaults {
+    pub(crate) fn defaults(&self) -> &NameDefaults {
         self.open.last().map_or(&self.request_defaults, |view| &view.defaults)
     }
 
     /// Loads what that text names.
-    pub async fn load(&mut self, query: &Query, references: &[Reference]) -> Result<()> {
+    pub(crate) async fn load(&mut self, query: &Query, references: &[Reference]) -> Result<()> {
         let (mut loads, mut seen) = (Vec::new(), BTreeSet::new());
         for reference in references {
             let Reference { name, view, span, .. } = reference;
@@ -90,14 +90,14 @@ impl Sources {
         Ok(())
     }
 
-    pub fn table(&self, name: &TableName) -> Result<Arc<Table>> {
+    pub(crate) fn table(&self, name: &TableName) -> Result<Arc<Table>> {
         match self.loaded.get(name) {
             Some(Source::Table(table)) => Ok(Arc::clone(table)),
             _ => Err(ErrorKind::Internal.error("a table was not loaded")),
         }
     }
 
-    pub fn view(&self, name: &TableName) -> Option<Arc<ViewDefinition>> {
+    pub(crate) fn view(&self, name: &TableName) -> Option<Arc<ViewDefinition>> {
         match self.loaded.get(name)? {
             Source::View(view) => Some(Arc::clone(view)),
             Source::Table(_) => None,
@@ -105,7 +105,7 @@ impl Sources {
     }
 
     /// Shows a view its sources with the columns that they had when it was defined, or notes those of a new view.
-    pub fn adapt_to_view(
+    pub(crate) fn adapt_to_view(
         &mut self,
         providers: &mut [(TableName, Arc<dyn TableProvider>)],
     ) -> Result<()> {
@@ -118,7 +118,7 @@ impl Sources {
         Ok(())
     }
 
-    pub fn enter(
+    pub(crate) fn enter(
         &mut self,
         name: &TableName,
         defaults: &NameDefaults,
@@ -140,7 +140,7 @@ impl Sources {
         Ok(())
     }
 
-    pub fn leave(&mut self) -> StoredColumns {
+    pub(crate) fn leave(&mut self) -> StoredColumns {
         self.open.pop().map(|view| view.stored).unwrap_or_default()
     }
 }

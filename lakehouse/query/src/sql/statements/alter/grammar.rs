@@ -55,7 +55,7 @@ const ACTIONS: [(&str, Grammar); 30] = [
 ];
 
 /// Parses what follows `ALTER`.
-pub fn parse_alter(parser: &mut Parser) -> Parsed<AlterTable> {
+pub(crate) fn parse_alter(parser: &mut Parser) -> Parsed<AlterTable> {
     if !consume_word(parser, "TABLE") {
         return refuse(parser, "ALTER supports only ALTER TABLE and ALTER VIEW");
     }
@@ -67,7 +67,7 @@ pub fn parse_alter(parser: &mut Parser) -> Parsed<AlterTable> {
 }
 
 /// Parses `ON TABLE t IS text` or `ON COLUMN t.c IS text` after `COMMENT`. `NULL` or an empty text removes a comment.
-pub fn parse_comment(parser: &mut Parser) -> Parsed<AlterTable> {
+pub(crate) fn parse_comment(parser: &mut Parser) -> Parsed<AlterTable> {
     expect_word(parser, "ON")?;
     let is_column = consume_word(parser, "COLUMN");
     if !is_column && !consume_word(parser, "TABLE") {

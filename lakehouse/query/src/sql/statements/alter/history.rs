@@ -53,7 +53,7 @@ fn back(to: View, only_to_ancestor: bool) -> Parsed<Action> {
 }
 
 /// Parses what follows `CALL`.
-pub fn parse_call(parser: &mut Parser) -> Parsed<AlterTable> {
+pub(crate) fn parse_call(parser: &mut Parser) -> Parsed<AlterTable> {
     let span = parser.peek_token_ref().span;
     let mut name = path(parser)?;
     let last = name.split_off(name.len().saturating_sub(2));

@@ -32,7 +32,7 @@ struct Drill<'a, 'b> {
 }
 
 /// Lets all earlier faults end, and runs a drill. No other fault begins until this returns.
-pub fn run(faults: &mut Faults<'_>, stores: &Rc<Stores>) {
+pub(crate) fn run(faults: &mut Faults<'_>, stores: &Rc<Stores>) {
     let model = &stores.model;
     model.has_origin_faults.set(false);
     if let Err(wrong) = (Drill { faults, stores }).play() {

@@ -28,13 +28,13 @@ fn write_within(faults: &mut Faults<'_>, stores: &Rc<Stores>, length: Duration) 
     });
 }
 
-pub fn hang_disk(faults: &mut Faults<'_>, stores: &Stores, machine: usize) {
+pub(crate) fn hang_disk(faults: &mut Faults<'_>, stores: &Stores, machine: usize) {
     stores.model.count_fleet(FleetCount::HungDisks);
     let reads_hang = faults.run.rng.chance(1, 2);
     stores.hang(&faults.run.world, machine, reads_hang);
 }
 
-pub fn hang_disk_for_a_while(faults: &mut Faults<'_>, stores: &Rc<Stores>, machine: usize) {
+pub(crate) fn hang_disk_for_a_while(faults: &mut Faults<'_>, stores: &Rc<Stores>, machine: usize) {
     if stores.is_hung(machine) {
         return;
     }
@@ -49,7 +49,7 @@ pub fn hang_disk_for_a_while(faults: &mut Faults<'_>, stores: &Rc<Stores>, machi
 }
 
 /// The disk recovers, or its machine is reset, or it is replaced if the promise covers that.
-pub fn end_hang(faults: &mut Faults<'_>, stores: &Stores, machine: usize) {
+pub(crate) fn end_hang(faults: &mut Faults<'_>, stores: &Stores, machine: usize) {
     match (target_on(faults, machine), faults.run.rng.below(4)) {
         (Some(_), 0 | 1) if stores.is_written_off(machine) || stores.count_loss(machine) => {
             loss::destroy(faults, stores, machine);
@@ -64,7 +64,7 @@ pub fn end_hang(faults: &mut Faults<'_>, stores: &Stores, machine: usize) {
 }
 
 /// Its requests fail at once, or after a connection timeout.
-pub fn lose_origin(faults: &mut Faults<'_>, stores: &Stores, process: &Process) {
+pub(crate) fn lose_origin(faults: &mut Faults<'_>, stores: &Stores, process: &Process) {
     let model = &stores.model;
     let delay = Duration::from_secs(pick(&mut faults.run.rng, &[0, 3]));
     model.scene.note(|| format!("{process} loses the origin; requests fail after {delay:?}"));
@@ -72,12 +72,16 @@ pub fn lose_origin(faults: &mut Faults<'_>, stores: &Stores, process: &Process) 
     model.cut_off_from_origin.borrow_mut().insert(process.id.0, delay);
 }
 
-pub fn regain_origin(stores: &Stores, process: &Process) {
+pub(crate) fn regain_origin(stores: &Stores, process: &Process) {
     stores.model.scene.note(|| format!("{process} reaches the origin again"));
     stores.model.cut_off_from_origin.borrow_mut().remove(&process.id.0);
 }
 
-pub fn lose_origin_for_a_while(faults: &mut Faults<'_>, stores: &Rc<Stores>, process: Rc<Process>) {
+pub(crate) fn lose_origin_for_a_while(
+    faults: &mut Faults<'_>,
+    stores: &Rc<Stores>,
+    process: Rc<Process>,
+) {
     lose_origin(faults, stores, &process);
     let (stores, length) = (Rc::clone(stores), draw_length(faults));
     write_within(faults, &stores, length);
@@ -85,7 +89,7 @@ pub fn lose_origin_for_a_while(faults: &mut Faults<'_>, stores: &Rc<Stores>, pro
 }
 
 /// Its connections are reset, and only those that it makes itself come back.
-pub fn refuse_dials(faults: &Faults<'_>, stores: &Stores, process: &Process) {
+pub(crate) fn refuse_dials(faults: &Faults<'_>, stores: &Stores, process: &Process) {
     let (model, world) = (&stores.model, &faults.run.world);
     model.scene.note(|| format!("{process} cannot be dialled"));
     model.count_fleet(FleetCount::UndialableMembers);
@@ -95,12 +99,12 @@ pub fn refuse_dials(faults: &Faults<'_>, stores: &Stores, process: &Process) {
     }
 }
 
-pub fn accept_dials(faults: &Faults<'_>, process: &Process) {
+pub(crate) fn accept_dials(faults: &Faults<'_>, process: &Process) {
     faults.run.scene.note(|| format!("{process} can be dialled again"));
     faults.run.world.set_dialable(process.cluster.settings.advertise, true);
 }
 
-pub fn refuse_dials_for_a_while(
+pub(crate) fn refuse_dials_for_a_while(
     faults: &mut Faults<'_>,
     stores: &Rc<Stores>,
     process: Rc<Process>,

@@ -31,7 +31,7 @@ const REPAIR_TIME_MAX: Duration = Duration::from_secs(30);
 const ZONE_WAIT_TIME_MAX: Duration = Duration::from_secs(8);
 
 /// Compares the statuses of random nodes with the stores, until the world ends.
-pub async fn watch(stores: Rc<Stores>, mut rng: Rng) {
+pub(crate) async fn watch(stores: Rc<Stores>, mut rng: Rng) {
     let scene = &stores.model.scene;
     loop {
         scene.reactor.sleep(Duration::from_micros(rng.below(WATCH_INTERVAL_US_MAX))).await;
@@ -99,7 +99,7 @@ fn machines_in(stores: &Stores, zone: usize) -> impl Iterator<Item = usize> + us
 }
 
 /// The checked status of a random node.
-pub fn status(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> Option<Status> {
+pub(crate) fn status(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> Option<Status> {
     let (stores, process) = (Rc::clone(stores), targets(faults).pop()?);
     call(faults.run, async move |_| Ok(checked_status(&stores, &process).await)).ok()?
 }
@@ -134,7 +134,7 @@ impl Ambush {
 }
 
 /// Takes one store away, and destroys N more as soon as the status says that the redundancy is complete again.
-pub fn lose_when_complete(faults: &mut Faults<'_>, stores: &Rc<Stores>, first: &Process) {
+pub(crate) fn lose_when_complete(faults: &mut Faults<'_>, stores: &Rc<Stores>, first: &Process) {
     if stores.model.scenario.losses_max() == 0 {
         return;
     }
@@ -170,7 +170,7 @@ fn destroy_tolerated(faults: &mut Faults<'_>, stores: &Stores, report: &Status) 
 }
 
 /// Destroys all machines of one zone as soon as the status says that this is survived.
-pub fn lose_zone(faults: &mut Faults<'_>, stores: &Rc<Stores>, writer: &Process) {
+pub(crate) fn lose_zone(faults: &mut Faults<'_>, stores: &Rc<Stores>, writer: &Process) {
     let deadline = stores.model.scene.now().after(ZONE_WAIT_TIME_MAX);
     let delay = faults.draw_up_to(5 * POLL_INTERVAL);
     Ambush { stores: Rc::clone(stores), deadline, strike: destroy_zone }

@@ -16,7 +16,7 @@ const WRITING_TIME_MAX: Duration = Duration::from_millis(600);
 const THROTTLE_TIME_MAX: Duration = Duration::from_secs(4);
 
 /// Stops some nodes in whatever state the cluster is. Often no replacement starts until the last has stopped.
-pub fn erase_some(faults: &mut Faults<'_>, stores: &Rc<Stores>) {
+pub(crate) fn erase_some(faults: &mut Faults<'_>, stores: &Rc<Stores>) {
     let plan = StopPlan::erasing(&mut faults.run.rng);
     let stopping = begin(faults, stores, plan);
     let mut kept_down = Vec::new();
@@ -34,7 +34,11 @@ pub fn erase_some(faults: &mut Faults<'_>, stores: &Rc<Stores>) {
 }
 
 /// Builds up a backlog, and schedules the stops. Returns the processes that will stop. At least one must be running.
-pub fn begin(faults: &mut Faults<'_>, stores: &Rc<Stores>, plan: StopPlan) -> Vec<Rc<Process>> {
+pub(crate) fn begin(
+    faults: &mut Faults<'_>,
+    stores: &Rc<Stores>,
+    plan: StopPlan,
+) -> Vec<Rc<Process>> {
     let (model, mut stopping) = (&stores.model, targets(faults));
     if faults.run.rng.chance(3, 4) {
         stopping.truncate(1 + faults.run.rng.below(stopping.len() as u64) as usize);
