@@ -1,4 +1,4 @@
-"""Today's binaries open what each release stored, and still have its names.
+"""Today's binaries open what each release stored, and still have the names that the user pages have shown since 0.3.0.
 
 The folders in `released/` were written by those releases, through `lakehouse.compatibility.record`. Never edit them to
 make a test pass.
@@ -56,16 +56,13 @@ WITH_CLOSED_LOGS = [folder for folder in RELEASES if (folder / "closed_logs.json
 WITH_PIPELINE = [folder for folder in RELEASES if (folder / "pipeline.json").exists()]
 WITH_BACKFILLS = [folder for folder in RELEASES if (folder / "backfills.json").exists()]
 WITH_JOURNAL = [folder for folder in WITH_PIPELINE if "journal" in read_json(folder / "pipeline.json")]
+WITH_NAMES = [folder for folder in RELEASES if (folder / "names.txt").exists()]
 NEWEST = "cf79242e"
 # The newest release of each version of a format runs by default, and the others are left to the long run.
 newest = pytest.mark.sample(f"*{NEWEST}*")
 oldest_and_newest = pytest.mark.sample("*0.1.0*", f"*{NEWEST}*")
 # Saves the start of Postgres.
 NO_POSTGRES = {"NILAS_PLATFORM_POSTGRES": "postgres:///nilas?host=/nonexistent&user=nilas"}
-# A region that is not set may follow from the endpoint's host name, so no default for it is required.
-REGION_DEFAULT = re.compile(r"(default|field) .*\b(origin|catalog|catalog\.0)\.region\b")
-# The policy changes only what is cached, never a response. Each released value must still be a choice.
-EVICTION_DEFAULT = 'default cache.eviction "w-tinylfu"'
 EVICTION_POLICIES = ["fifo", "lru", "sieve", "s3-fifo", "w-tinylfu"]
 
 
@@ -81,6 +78,12 @@ def without_additions(current, released):
     if isinstance(current, list) and isinstance(released, list) and len(current) == len(released):
         return list(map(without_additions, current, released))
     return current
+
+
+def check_names(release, part, observed, key="names"):
+    """If `observed` is a generator, it does not run for a release without names."""
+    if release in WITH_NAMES:
+        assert names.missing(set(read_json(release / f"{part}.json")[key]), set(observed)) == []
 
 
 def check_reports(release, part, folder):
@@ -158,7 +161,7 @@ def test_a_member_restores_its_wal_archive_serves_its_devices_and_has_its_names(
     recorded = read_json(release / "named_logs.json")
     found = named_logs.read(CURRENT, tmp_path, release)
     assert found["data"] == recorded["data"]
-    assert names.missing(set(recorded["names"]), set(found["names"])) == []
+    check_names(release, "named_logs", found["names"])
 
 
 @pytest.mark.parametrize("release", WITH_CLOSED_LOGS, ids=lambda folder: folder.name)
@@ -190,15 +193,21 @@ def test_a_moved_lake_has_its_history_indexes_keys_deployments_and_database(rele
         assert up.sql('SELECT count(*) FROM shop."orders$snapshots"') == [[len(recorded["orders"])]]
 
 
-@pytest.mark.parametrize("with_commands", [pytest.param(False, id="data"), pytest.param(True, id="commands", marks=pytest.mark.long)])
 @pytest.mark.parametrize("release", WITH_SERVICES, ids=lambda folder: folder.name)
-@pytest.mark.sample("f44778d4-*", f"{NEWEST}-*")
-def test_a_moved_lake_has_its_records_volume_state_logs_and_tokens(release, with_commands, tmp_path, recorded_postgres):
+@pytest.mark.sample("f44778d4", NEWEST)
+def test_a_moved_lake_has_its_records_volume_state_logs_and_tokens(release, tmp_path, recorded_postgres):
     recorded = read_json(release / "services.json")
     with Up(lake.unpack(release, tmp_path, "services")) as up:
         assert without_additions(services.describe(up, Scoped(**recorded["token"])), recorded["data"]) == recorded["data"]
-        if with_commands:
-            assert names.missing(set(recorded["names"]), set(services.observe_names(CURRENT, up))) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", WITH_NAMES, ids=lambda folder: folder.name)
+def test_the_commands_for_workers_and_services_have_their_fields(release, tmp_path, recorded_postgres):
+    with Up(lake.unpack(release, tmp_path, "services")) as up:
+        # The commands were recorded in the state that this leaves.
+        services.describe(up, Scoped(**read_json(release / "services.json")["token"]))
+        check_names(release, "services", services.observe_names(CURRENT, up))
 
 
 @pytest.mark.long
@@ -246,7 +255,7 @@ def test_an_owner_on_another_machine_continues_its_subscriptions_and_maintenance
         assert pipeline.resume(up) == {"follower": ["got [3]", "got [4]"], "consumer": ["got [3]", "got [4]"]}
         assert up.sql(pipeline.QUERIES["followed"]) == up.sql(pipeline.QUERIES["consumed"]) == [[1], [3], [4]]
         check_deletion_list(up, recorded["listed_files"])
-        assert names.missing(set(recorded["names"]), set(pipeline.observe_names(CURRENT, up))) == []
+        check_names(release, "pipeline", pipeline.observe_names(CURRENT, up))
         up.nilas("sql", input="UNDROP TABLE shop.dropped; ALTER TABLE shop.cities FAST FORWARD TO audit;")
         assert up.sql("SELECT id FROM shop.dropped") == [[7]]
         assert up.sql(pipeline.QUERIES["main"]) == recorded["data"]["rows"]["branch"]
@@ -307,7 +316,7 @@ def test_a_backup_is_updated_without_transferring_its_files_again(release, tmp_p
         assert without_additions(unpacked.lake_command("backups", pipeline.BACKUP)["backups"], expected) == expected
         restored = unpacked.lake_command("copy", pipeline.BACKUP, "earlier", "--backup=1")
         assert restored["tables"] > 0 and restored["incomplete"] == []
-        assert names.missing(set(recorded["backup_names"]), set(pipeline.lake_names(unpacked))) == []
+        check_names(release, "pipeline", pipeline.lake_names(unpacked), "backup_names")
 
 
 @pytest.mark.timeout(900)
@@ -344,7 +353,7 @@ def test_interrupted_backfills_and_redos_continue_without_losing_or_repeating_a_
             assert all(any(first <= start and end <= last for first, last in positions[name]) for start, end in ranges), name
         check_positions(up)
         wait_for(consumer=[1, 2, 3, 4], copy=[1, 2, 3, 4, 8, 9], daily=[20, 30, 40, 50], load=[1, 2, 3, 4, 8, 9], years=years)
-        assert names.missing(set(recorded["names"]), set(backfills.observe_names(CURRENT, up))) == []
+        check_names(release, "backfills", backfills.observe_names(CURRENT, up))
 
 
 def check_positions(up):
@@ -431,18 +440,20 @@ def test_every_setting_is_read_as_before(release, source, tmp_path):
     assert without_additions(found, recorded) == recorded
 
 
+def released_names(file_name):
+    found = {name for release in WITH_NAMES for name in (release / file_name).read_text().splitlines()}
+    assert found
+    return found
+
+
 def test_every_released_name_still_exists(tmp_path):
-    released = {name for release in RELEASES for name in (release / "names.txt").read_text().splitlines()}
-    released = {name for name in released if not REGION_DEFAULT.match(name)} - {EVICTION_DEFAULT}
-    missing = names.missing(released, names.collect(CURRENT, tmp_path))
+    missing = names.missing(released_names("names.txt"), names.collect(CURRENT, tmp_path))
     assert not missing, "released names are missing or have changed:\n" + "\n".join(missing)
 
 
 def test_the_sdks_metrics_alerts_chart_and_module_still_have_every_released_name():
-    released = {name for release in RELEASES for name in (release / "sources.txt").read_text().splitlines()}
-    assert sorted(released - sources.collect(REPOSITORY)) == []
+    assert sorted(released_names("sources.txt") - sources.collect(REPOSITORY)) == []
 
 
 def test_the_query_and_platform_processes_still_document_every_released_route_and_field():
-    released = {name for folder in RELEASES for file in folder.glob("http_api.txt") for name in file.read_text().splitlines()}
-    assert released and sorted(released - http_api.collect(REPOSITORY)) == []
+    assert sorted(released_names("http_api.txt") - http_api.collect(REPOSITORY)) == []

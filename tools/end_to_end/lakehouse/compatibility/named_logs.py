@@ -2,7 +2,7 @@
 
 The newest WAL and the clone's newest write are only in the store. The member also shows the names of the cluster and of
 durable storage, which the node of `names` lacks. Like `write_back`, this module runs in a private network namespace.
-Only recording needs Postgres. Release 28b3ed13 has neither backups nor clones, so its newest write is the device's.
+Only recording needs Postgres. The recording of 28b3ed13 has neither a backup nor a clone, so its newest write is the device's.
 """
 
 import contextlib
@@ -81,7 +81,7 @@ POSTS: list[tuple[str, dict]] = [
 def record(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> None:
     """What the release reads back is the expectation for later ones."""
     written = in_namespace(__name__, "write", binaries, folder, release)
-    write_json(release / "named_logs.json", {"settings": SETTINGS, "segment": written["segment"], "data": written})
+    write_json(release / "named_logs.json", {"settings": SETTINGS, "segment": written["segment"], "data": written, "names": []})
     write_back.pack_store(folder / "store", release / "named_logs.xz")
     with tarfile.open(release / "named_logs.tar.xz", "w:xz") as archive:
         archive.add(folder / "bucket", "bucket")
@@ -93,7 +93,7 @@ def record(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> N
 
 
 def read(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> Any:
-    """Starts a member on the release's store and bucket. Returns digests of its `data`, and its `names`."""
+    """Starts a member on the release's store and bucket. Returns digests of its `data`, and its `names` if the recording has some."""
     write_back.unpack_store(release / "named_logs.xz", folder / "store")
     with tarfile.open(release / "named_logs.tar.xz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
@@ -105,10 +105,6 @@ def _member(binaries: Binaries, folder: pathlib.Path, proxy: Recorder, settings:
     (folder / "secret").touch(0o600)
     (folder / "secret").write_text(SECRET)
     return write_back.start_node(binaries, folder, proxy, settings | {"cluster.secret_file": folder / "secret"})
-
-
-def _has_command(binaries: Binaries, line: str) -> bool:
-    return binaries.run("nilas", *line.split()[:2], "-h", status=None).returncode == 0
 
 
 def _device_digests(nbd_port: int, exports: Iterable[str]) -> dict[str, str]:
@@ -126,8 +122,6 @@ def _write_devices(binaries: Binaries, node: Node, nbd_port: int) -> list[str]:
         with Connection(nbd_port, "disk") as disk:
             disk.write(offset, content(day, 300_000))
         binaries.run("nilas", "block", "snapshot", f"disk@{day}", admin(node))
-    if not _has_command(binaries, "block clone"):
-        return ["disk@monday", "disk"]
     binaries.run("nilas", "block", "clone", "disk@monday", "clone", admin(node))
     return ["disk@monday", "disk", "clone"]
 
@@ -148,11 +142,7 @@ def _write(binaries: Binaries, folder: pathlib.Path) -> dict[str, Any]:
             binaries.run("nilas", "write-back", "enable", f"{OBJECT_BUCKET}/{write_back.PREFIX}", "--tolerate=0", admin(node))
             server.require_standby(STREAM)
             source = ["-d", server.connection, f"--pg-basebackup={site.binaries}/pg_basebackup"]
-            if _has_command(binaries, "wal backup"):
-                binaries.run("nilas", "wal", "backup", ARCHIVE, *source, admin(node), env=environment(node.endpoint))
-            else:
-                server.sql("INSERT INTO commits VALUES (0, 'an archived commit')", "SELECT pg_switch_wal()")
-                requests.post(f"http://127.0.0.1:{node.admin_port}/admin/wal/flush", json={"location": ARCHIVE}, timeout=SECONDS_MAX)
+            binaries.run("nilas", "wal", "backup", ARCHIVE, *source, admin(node), env=environment(node.endpoint))
             exports = _write_devices(binaries, node, nbd_port)
             with Connection(nbd_port, exports[-1]) as disk:
                 proxy.play(*refused_uploads("wal/"), *refused_uploads("block/"))
@@ -195,7 +185,7 @@ def _read_archive(binaries: Binaries, folder: pathlib.Path, node: Node, segment:
 
 
 def _route_names(node: Node, method: str, path: str, body: Any = None) -> Iterator[str]:
-    """Nothing for a route or argument that the release lacks. A remark in brackets is only part of the name."""
+    """A remark in brackets is only part of the name."""
     url = f"http://127.0.0.1:{node.admin_port}/admin/{path.partition('(')[0]}"
     responses: list[requests.Response] = []
 
@@ -204,9 +194,7 @@ def _route_names(node: Node, method: str, path: str, body: Any = None) -> Iterat
         return responses[-1].status_code != 503
 
     until(f"{path} need not be repeated", is_final, SECONDS_MAX)
-    response = responses[-1]
-    if response.status_code != 404 and "unknown field" not in response.text:
-        yield from names.route_names(f"{method} /admin/{path.partition('?')[0]}", response)
+    yield from names.route_names(f"{method} /admin/{path.partition('?')[0]}", responses[-1])
 
 
 def _names(binaries: Binaries, folder: pathlib.Path, node: Node) -> Iterator[str]:
@@ -216,10 +204,9 @@ def _names(binaries: Binaries, folder: pathlib.Path, node: Node) -> Iterator[str
     # Without credentials, it reports an error for the archive.
     yield from names.command_names(binaries, "wal status", admin(node))
     for line in COMMANDS + CHANGES + BUCKET_COMMANDS:
-        if _has_command(binaries, line):
-            unnamed = [] if line in BUCKET_COMMANDS else [admin(node)]
-            unnamed += [f"--before={_oldest_segment(folder).name}"] if "prune" in line else []
-            yield from names.command_names(binaries, line, *unnamed, cwd=folder, env=environment(node.endpoint))
+        unnamed = [] if line in BUCKET_COMMANDS else [admin(node)]
+        unnamed += [f"--before={_oldest_segment(folder).name}"] if "prune" in line else []
+        yield from names.command_names(binaries, line, *unnamed, cwd=folder, env=environment(node.endpoint))
     stream = {"location": f"{ARCHIVE}-attached", "connection": f"host=127.0.0.1 port={POSTGRES_PORT} user=postgres", "slot": "attached"}
     # The fields depend on how far the stream has got, and are those of `GET /admin/wal`.
     yield from (it for it in _route_names(node, "PUT", "wal/streams/attached", stream) if it.startswith("route "))
@@ -238,13 +225,13 @@ def _read(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> di
 
             def has_recovered() -> bool:
                 status = json.loads(node.admin("/admin/write-back"))
-                is_whole = status.get("is_backlog_complete", not status["unavailable_partitions"]) and not status["degraded_partitions"]
+                is_whole = status["is_backlog_complete"] and not status["degraded_partitions"]
                 return is_whole and all(log["state"] == "ok" for log in status["logs"])
 
             until("the logs are recovered", has_recovered, SECONDS_MAX)
             devices = _device_digests(nbd_port, recorded["data"]["devices"])
             data = {"devices": devices} | _read_archive(binaries, folder, node, recorded["segment"])
-            return {"data": data, "names": sorted(set(_names(binaries, folder, node)))}
+            return {"data": data, "names": sorted(set(_names(binaries, folder, node))) if "names" in recorded else []}
 
 
 def main(action: str, *paths: str) -> None:
