@@ -145,7 +145,7 @@ def test_a_restore_that_hangs_gets_no_request_and_leaves_no_mount_or_cgroup(work
 
 
 @pytest.mark.timeout(7200)
-@pytest.mark.parametrize("release", ["fbc96630", "f44778d4"])
+@pytest.mark.parametrize("release", ["fbc96630", "f44778d4", "cf79242e"])
 def test_a_snapshot_of_a_release_is_restored(release: str, image: str, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     if not (released := binaries_of(release, "nilas-query", "nilas-platform")):
         pytest.skip(f"the git history lacks {release}; put its binaries into $NILAS_RELEASED_BINARIES/{release}")

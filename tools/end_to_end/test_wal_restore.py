@@ -9,7 +9,7 @@ import pytest
 
 from lakehouse.cli import environment
 from lakehouse.cluster import wait_until
-from lakehouse.compatibility.history import binaries_of
+from lakehouse.compatibility.history import RUNNING_RELEASES, binaries_of
 from lakehouse.postgres import COMMITS_TABLE, Postgres
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.version import MIB
@@ -291,9 +291,10 @@ def test_another_archive_or_other_wal_is_refused_and_kills_no_standby(scene):
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
-def test_the_releases_archive_is_continued_and_its_commands_read_ours(scene):
-    if not (released := binaries_of("28b3ed13")):
-        pytest.skip("the git history lacks 28b3ed13; put its binaries into $NILAS_RELEASED_BINARIES/28b3ed13")
+@pytest.mark.parametrize("release", RUNNING_RELEASES)
+def test_the_releases_archive_is_continued_and_its_commands_read_ours(release, scene):
+    if not (released := binaries_of(release)):
+        pytest.skip(f"the git history lacks {release}; put its binaries into $NILAS_RELEASED_BINARIES/{release}")
     site, archive = scene.site, scene.archive
     primary = site.create().start(KEEP_WAL)
     scene.keys = {"wal": [archive.entry(primary)]}

@@ -13,7 +13,7 @@ from lakehouse import nbd
 from lakehouse.block import BlockCluster
 from lakehouse.cli import admin, nilas
 from lakehouse.cluster import under_load, wait_until
-from lakehouse.compatibility.history import binaries_of
+from lakehouse.compatibility.history import RUNNING_RELEASES, binaries_of
 from lakehouse.linearizability import explain, first_violation
 from lakehouse.mixed_load import WEIGHTS, MixedLoad
 from lakehouse.node import SERVER
@@ -169,7 +169,7 @@ def test_restarts_a_join_and_a_drain_fail_no_retried_request_and_leave_no_unreso
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("release", ["28b3ed13", "fbc96630", "f44778d4"])
+@pytest.mark.parametrize("release", RUNNING_RELEASES)
 def test_a_cluster_with_dirty_data_is_upgraded_node_by_node_and_loses_no_write(release, origin, tmp_path):
     if not (released := binaries_of(release)):
         pytest.skip(f"the git history lacks {release}; put its binaries into $NILAS_RELEASED_BINARIES/{release}")
@@ -185,9 +185,7 @@ def test_a_cluster_with_dirty_data_is_upgraded_node_by_node_and_loses_no_write(r
         for node in cluster:
             assert [key for key, body in held.items() if node.read(key) != body] == []
 
-    # Release 28b3ed13 leaves unresolved attempts when it stops, and the last flush waits for them.
-    keys = {"cache.ambiguous_write_hold": "15s"}
-    with WriteBackCluster(origin, tmp_path, keys, server=released.folder / "nilas-server") as cluster:
+    with WriteBackCluster(origin, tmp_path, server=released.folder / "nilas-server") as cluster:
         cluster.form(*NAMES)
         cluster.enable(f"{OBJECT_BUCKET}/{prefix}/")
         clients = Clients(cluster, f"{prefix}/mixed")
@@ -196,10 +194,10 @@ def test_a_cluster_with_dirty_data_is_upgraded_node_by_node_and_loses_no_write(r
             write_and_read_held_keys()
             for name in NAMES:
                 restart(clients, name, True, server=SERVER)
+                # The recorded stores cannot show that the digest of a store's place is still computed as before.
+                assert "may be an outdated copy" not in cluster[name].text()
                 write_and_read_held_keys()
                 wait_for_progress()
-                if release == "28b3ed13" and name != NAMES[-1]:
-                    assert not cluster.issues_upload_id(cluster[name], f"{prefix}/")
             wait_until(lambda: cluster.issues_upload_id(cluster["a"], f"{prefix}/"), cluster.describe)
             assert not any(cluster.at_origin(key) for key in held)
         cluster.flush()
@@ -210,11 +208,12 @@ def test_a_cluster_with_dirty_data_is_upgraded_node_by_node_and_loses_no_write(r
 
 
 def replace_by_drain(clients, name, busy, idle):
-    """The member owns a device without a client. If `busy` is there too, it stays until the member has no other log."""
+    """The member owns a device without a client. `busy` is there too, and stays until the member has no other log."""
     clients.phase, cluster = f"drain of {name}", clients.cluster
 
     def has_other_logs():
-        logs = [log for log in cluster.logs().values() if log["active"]["owner"]["node"] == name]
+        # A log that was closed has no active term.
+        logs = [log for log in cluster.logs().values() if log["active"] and log["active"]["owner"]["node"] == name]
         return any(not (log.get("name") or {}).get("name", "").endswith(f"/{busy.name}") for log in logs)
 
     idle.move_to(name)
@@ -233,9 +232,10 @@ def replace_by_drain(clients, name, busy, idle):
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
-def test_a_cluster_with_objects_a_stream_and_devices_is_upgraded_by_stops_and_drains_without_a_client_error(origin, tmp_path):
-    if not (released := binaries_of("f44778d4")):
-        pytest.skip("the git history lacks f44778d4; put its binaries into $NILAS_RELEASED_BINARIES/f44778d4")
+@pytest.mark.parametrize("release", RUNNING_RELEASES)
+def test_a_cluster_with_objects_a_stream_and_devices_is_upgraded_by_stops_and_drains_without_a_client_error(release, origin, tmp_path):
+    if not (released := binaries_of(release)):
+        pytest.skip(f"the git history lacks {release}; put its binaries into $NILAS_RELEASED_BINARIES/{release}")
     prefix, archive = f"upgrade/{uuid.uuid4().hex}", Archive(origin)
     with Site() as site, contextlib.ExitStack() as stack:
         primary = site.create().start()
@@ -254,10 +254,8 @@ def test_a_cluster_with_objects_a_stream_and_devices_is_upgraded_by_stops_and_dr
             primary.load(clients=1, commits_per_second=20) as commits,
             under_load(*[clients.step] * 3, busy.step) as wait_for_progress,
         ):
-            # The member, whether it is drained, and where the device's client is. Old peers take a device from a drained
-            # member at once, and an old member then replies with EIO, so the client avoids the first drain.
-            for name, is_drained, device_node in [("a", False, "a"), ("b", True, "a"), ("c", False, "c"), ("d", True, "d")]:
-                busy.move_to(device_node)
+            for name, is_drained in [("a", False), ("b", True), ("c", False), ("d", True)]:
+                busy.move_to(name)
                 wait_for_progress()
                 if is_drained:
                     replace_by_drain(clients, name, busy, idle)

@@ -7,6 +7,9 @@ import subprocess
 from ..recorder import REPOSITORY
 from .binaries import Binaries
 
+# The releases whose running nodes work beside today's, and with today's `nilas`.
+RUNNING_RELEASES = ["cf79242e"]
+
 
 def binaries_of(commit: str, *further_programs: str) -> Binaries | None:
     """Those in the folder NILAS_RELEASED_BINARIES/COMMIT, or a build under target/. None if the history lacks the commit."""
