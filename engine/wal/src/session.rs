@@ -1,4 +1,5 @@
 //! A replication session with Postgres: its `login`, and the commands that precede streaming.
+//! `stream` then receives the WAL on the same connection.
 
 mod login;
 

@@ -1,4 +1,5 @@
 //! What write-back reports: the state of the cluster, which it asks all owners for, and the figures of this node.
+//! The admin port serves the former as JSON, and the latter as metrics.
 
 mod logs;
 mod redundancy;

@@ -1,4 +1,5 @@
 //! `[[catalog]]`, `[tables]`, `[heat]` and `[[warm]]`: which tables are watched, and what is fetched for them.
+//! The entries fill structs of lower crates, so a new setting also needs a field there.
 
 use std::path::PathBuf;
 use std::time::Duration;

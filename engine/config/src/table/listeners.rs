@@ -1,4 +1,5 @@
 //! `[server]`, `[tls]` and `[limits]`: the node's ports and threads, and the limits on connections.
+//! Of these, only `[tls]` fills a struct of a lower crate.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
 //! `[origin]`, `[buckets]` and `[[bucket_group]]`: where the objects are, and which buckets are served.
+//! A bucket group has the keys of `[origin]`, and is read by the same code.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
 //! An origin's keys against its kind and against each other.
+//! The same rules apply to `[origin]` and to each bucket group.
 
 use super::Rules;
 use crate::table::{self, origin};
