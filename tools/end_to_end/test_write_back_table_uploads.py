@@ -235,8 +235,8 @@ def test_a_large_put_is_acknowledged_while_the_origin_refuses_it_and_can_be_over
     assert cluster.at_origin(key) == LARGE[::-1]
 
 
-def test_no_upload_id_is_issued_while_a_member_is_not_known_to_be_upgraded(cluster):
-    """A member without a store reports no release. The upgrade test does the same with the released binary."""
+def test_no_upload_id_is_issued_while_a_member_has_no_store(cluster):
+    """That member would pass the ID to the origin, which does not know it."""
     no_store = dict.fromkeys(["write_back.path", "write_back.bytes", "write_back.layout"])
     assert cluster.issues_upload_id(cluster["a"], POLICY)
     cluster.start("plain", {"cluster.seeds": [node.address for node in cluster]} | no_store)

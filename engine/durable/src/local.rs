@@ -204,6 +204,15 @@ impl Local {
         Arc::clone(&self.view.borrow())
     }
 
+    /// Whether every live member is known to have a store, and to have read the layout.
+    pub fn have_all_members_stores(&self) -> bool {
+        let (view, healths) = (self.view(), self.node.healths());
+        view.directory.nodes.iter().filter(|node| !node.is_self).all(|node| {
+            let health = node.report().and_then(|report| healths.get(&report.store));
+            health.is_some_and(|health| health.layout_age.is_some())
+        })
+    }
+
     /// Waits for the next view, at most for `limit`.
     pub async fn next_view(&self, limit: Duration) {
         let _ = self.shard.reactor.timeout(limit, self.view_changed.notified()).await;

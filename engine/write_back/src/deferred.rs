@@ -9,6 +9,8 @@
 //! - A metadata file with one part is sent by one PUT, for which its completion waits (`metadata`).
 //! - Before any request is relayed, the owner creates the origin's upload, sends the parts, and stores the origin's ID
 //!   in an `alias`. The rest of the upload is relayed under that ID.
+//!
+//! A member without a store would pass such an ID to the origin, so none is issued while there is one.
 
 pub(crate) mod alias;
 mod metadata;
@@ -100,6 +102,7 @@ pub(crate) async fn create(
     let is_suitable = is_table_file(&name.key)
         && has_put_checksum(request)
         && service.is_writing_back(name, |policy| policy.multipart)
+        && service.local.have_all_members_stores()
         && has_room(service);
     if !is_suitable || !alias::is_permitted(service).await {
         return None;
