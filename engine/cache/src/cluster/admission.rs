@@ -101,7 +101,7 @@ impl OneWayLink {
     }
 }
 
-/// What the operator is told about nodes that are older than 0.3.0.
+/// The error message about nodes that are older than 0.3.0.
 pub fn too_old_message(names: &str) -> String {
     format!(
         "a release older than 0.3.0 runs on {names}; upgrade every node to 0.3.0 first, or stop \

@@ -33,7 +33,7 @@ impl Writer {
         Ok(Writer { file, clock, tally, checked_at, has_warned_of_drops: false })
     }
 
-    /// Writes records until it is told to stop, or all senders are dropped.
+    /// Writes records until a stop is requested, or all senders are dropped.
     pub(super) fn run(mut self, queue: &Receiver<Message>) {
         let mut lines = Vec::new();
         loop {
