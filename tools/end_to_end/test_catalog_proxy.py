@@ -23,9 +23,15 @@ def upstream():
 
 
 @pytest.fixture()
-def start(upstream, tmp_path):
+def start_with_defaults(upstream, tmp_path):
     keys = {"origin.path": tmp_path}
     return lambda **item: ProxyNode(None, tmp_path / "node", upstream.settings(**item), rewrites=False, keys=keys)
+
+
+@pytest.fixture()
+def start(start_with_defaults):
+    """Starts a proxy that serves cached responses without asking the catalog."""
+    return lambda **item: start_with_defaults(proxy_ttl="1h", **item)
 
 
 def version(node, caller="alice"):
@@ -59,14 +65,39 @@ def test_callers_never_get_each_others_responses(upstream, start):
         assert upstream.statuses() == [200] * 4
 
 
-def test_revalidation_is_by_etag_and_as_the_caller(upstream, start):
-    with start(proxy_ttl="0s") as node:
+def test_by_default_each_load_is_revalidated_by_etag_and_as_the_caller(upstream, start_with_defaults):
+    with start_with_defaults() as node:
         assert [version(node), version(node)] == [1, 1]
         upstream.commit()
         assert version(node) == 2
         upstream.tokens.remove("alice")
         assert node.ask(TABLE).status_code == 401
         assert upstream.statuses() == [200, 304, 200, 401]
+
+
+def test_a_load_after_a_commit_does_not_share_a_request_from_before_it(upstream, start_with_defaults):
+    held, released = hold_next_reply(upstream)
+    with start_with_defaults() as node, concurrent.futures.ThreadPoolExecutor() as pool:
+        slow = pool.submit(version, node)
+        held.wait()
+        upstream.commit()
+        try:
+            assert pool.submit(version, node).result(timeout=30) == 2
+        finally:
+            released.set()
+        assert (slow.result(), version(node)) == (1, 2)
+
+
+def test_the_etag_changes_with_any_field_of_the_response(upstream, start_with_defaults):
+    table = {"metadata-location": "s3://lake/t/metadata/1.metadata.json", "metadata": {"location": "s3://lake/t"}}
+    with start_with_defaults() as node:
+        etag = None
+        for fields in ({}, {"read-restrictions": {"required-row-filter": False}}, {"config": {"s3.sse.type": "kms"}}):
+            upstream.play(TABLE, body=json.dumps(table | fields).encode(), times=2)
+            response = node.ask(TABLE, headers={"If-None-Match": etag})
+            assert response.status_code == 200 and response.json() == table | fields
+            etag = response.headers["ETag"]
+            assert node.ask(TABLE, headers={"If-None-Match": etag}).status_code == 304
 
 
 def test_the_etag_agrees_across_create_commit_and_load(upstream, start):

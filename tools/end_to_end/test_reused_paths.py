@@ -409,7 +409,7 @@ def test_a_file_that_left_its_table_while_the_node_was_stopped_is_dropped_whatev
 
 def test_the_catalog_proxy_shows_a_table_that_changed_at_the_same_metadata_location(tmp_path):
     with CallerCatalog() as upstream:
-        settings = upstream.settings(proxy_ttl="0s")
+        settings = upstream.settings()
         with ProxyNode(None, tmp_path / "node", settings, rewrites=False, keys={"origin.path": tmp_path}) as node:
             etag = None
             for identity, snapshot in [("a", 1), ("b", 1), ("b", 2)]:

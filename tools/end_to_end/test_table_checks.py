@@ -6,6 +6,7 @@ import contextlib
 import dataclasses
 import posixpath
 import random
+import secrets
 import time
 
 import pyiceberg.catalog
@@ -61,18 +62,21 @@ def session(lake, url, table, key, prefix=None):
     """The session that the proxy makes of `key`, if the catalog vends it for `prefix` or else in the table's `config`."""
     config = key.properties()
     lake.access = lambda *_: {"storage-credentials": [{"prefix": prefix, "config": config}]} if prefix else {"config": config}
-    loaded = requests.get(f"{url}{TABLES}/{table}", headers={DELEGATION: "vended-credentials"}).json()
+    # A new caller, because a known one would get its earlier key.
+    headers = {DELEGATION: "vended-credentials", "Authorization": f"Bearer {secrets.token_hex(8)}"}
+    loaded = requests.get(f"{url}{TABLES}/{table}", headers=headers).json()
     return loaded["storage-credentials"][0]["config"] if prefix else loaded["config"]
 
 
 def with_duckdb(url, node):
-    with attach_duckdb(url, node.endpoint) as connection:
+    with attach_duckdb(url, node.endpoint, token=secrets.token_hex(8)) as connection:
         connection.execute("DROP SECRET data; SET threads = 8")
         return connection.execute("SELECT sum(n) FROM lake.db.t").fetchone()[0]
 
 
 def with_pyiceberg(url, _):
-    return sum(pyiceberg.catalog.load_catalog("proxied", uri=url).load_table("db.t").scan().to_arrow()["n"].to_pylist())
+    catalog = pyiceberg.catalog.load_catalog("proxied", uri=url, token=secrets.token_hex(8))
+    return sum(catalog.load_table("db.t").scan().to_arrow()["n"].to_pylist())
 
 
 @pytest.mark.parametrize(("query", "members"), [(with_duckdb, 1), (with_pyiceberg, 1), (with_duckdb, 3)])

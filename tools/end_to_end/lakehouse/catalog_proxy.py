@@ -24,7 +24,7 @@ class ProxyNode(Node):
     def __init__(self, origin, folder, catalog, rewrites=True, keys=None, **options):
         ports = free_ports(2)
         endpoint = {"proxy_s3_endpoint": f"http://127.0.0.1:{ports[0]}"} if rewrites else {}
-        item = {"proxy_listen": "127.0.0.1:0", "proxy_ttl": "1h", **endpoint, **catalog}
+        item = {"proxy_listen": "127.0.0.1:0", **endpoint, **catalog}
         super().__init__(origin, folder, keys, catalogs=[item], ports=ports, **options)
         watch.wait_for(self, lambda _: ANNOUNCEMENT.search(self.text()))
         self.url = ANNOUNCEMENT.search(self.text())[1]

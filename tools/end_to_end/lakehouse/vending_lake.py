@@ -76,8 +76,8 @@ def read(endpoint: Endpoint, properties: Mapping[str, str], name: str, method: s
     return told
 
 
-def attach_duckdb(catalog_url: str, endpoint: Endpoint, options: str = "") -> duckdb.DuckDBPyConnection:
+def attach_duckdb(catalog_url: str, endpoint: Endpoint, options: str = "", token: str = "engine") -> duckdb.DuckDBPyConnection:
     """DuckDB with the catalog as `lake`, and the secret `data` for `endpoint`."""
     connection: duckdb.DuckDBPyConnection = engine.connect_duckdb(endpoint)
-    connection.execute(f"ATTACH '' AS lake (TYPE iceberg, ENDPOINT '{catalog_url}', TOKEN 'engine'{options})")
+    connection.execute(f"ATTACH '' AS lake (TYPE iceberg, ENDPOINT '{catalog_url}', TOKEN '{token}'{options})")
     return connection

@@ -87,9 +87,9 @@ section! {
         proxy_s3_endpoint = key(Kind::Endpoint, None,
             "This node's S3 endpoint as engines reach it. If set, the proxy puts it into table configuration and replaces \
              vended credentials by session credentials for it.");
-        proxy_ttl = key(Kind::Duration { min_ns: 0, max_ns: DAY }, Some("5s"),
+        proxy_ttl = key(Kind::Duration { min_ns: 0, max_ns: DAY }, Some("0s"),
             "How long the proxy serves a cached response to the same caller without contacting the catalog; capped at \
-             catalog.poll_interval.");
+             catalog.poll_interval. Above 0, a load can miss a commit that bypassed the proxy.");
         proxy_memory_bytes = key(BUDGET, Some("256MiB"),
             "The proxy's memory for requests and responses; cached responses use at most half.");
     }

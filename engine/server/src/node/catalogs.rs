@@ -73,6 +73,7 @@ pub(super) fn start_proxies(
         issuer,
         places,
         clock,
+        authorisation_ttl: config.cache.authorisation_ttl,
         barrier,
         file_barrier,
     };

@@ -2,8 +2,8 @@
 //! with the watcher's. Reads may be served from `cache`. Mutations are written through and never
 //! retried.
 //!
-//! `server` is the listener, `message` has the HTTP rules, `delegation` requests vended keys, and
-//! `rewrite` changes the responses.
+//! `server` is the listener, `message` has the HTTP rules, `delegation` requests vended keys,
+//! `rewrite` changes the responses, and `reuse` gives a caller its earlier credentials again.
 
 mod barrier;
 mod budget;
@@ -11,6 +11,7 @@ mod cache;
 mod commit;
 mod delegation;
 mod message;
+mod reuse;
 mod rewrite;
 mod server;
 mod status;
@@ -41,6 +42,7 @@ use super::transport::{Bounds, Call, Transport};
 use budget::{BodyError, Budget};
 use cache::{Cache, Entry};
 use message::{ProxyError, Reply};
+use reuse::Issued;
 use rewrite::Rewriter;
 
 /// A commit lists updates, not files.
@@ -57,6 +59,8 @@ pub struct ProxyContext {
     /// Which locations the S3 port serves.
     pub places: Locations,
     pub clock: Clock,
+    /// `cache.authorisation_ttl`: how long a caller may be given the same vended key again.
+    pub authorisation_ttl: Duration,
     /// What commits wait for, if writes may be acknowledged before the origin has them.
     pub barrier: Option<CommitBarrier>,
     /// Makes commits wait only for their own files. They then use `barrier` only if neither their files nor their
@@ -76,8 +80,11 @@ struct Proxy {
     file_barrier: Option<FileBarrier>,
     places: Locations,
     budget: Budget,
-    cache: Mutex<Cache>,
+    cache: Mutex<Cache<Entry>>,
+    /// Kept apart from the responses, so that large metadata does not evict credentials.
+    issued: Mutex<Cache<Issued>>,
     ttl: Duration,
+    authorisation_ttl: Duration,
     /// The `namespace-separator` that was last returned to clients. Only hints depend on it.
     separator: Mutex<Option<String>>,
     clock: Clock,
@@ -105,6 +112,8 @@ impl Proxy {
             places: context.places.clone(),
             budget: Budget::new(own.memory_bytes),
             cache: Mutex::new(Cache::new(own.memory_bytes / 2)),
+            issued: Mutex::new(Cache::new(own.memory_bytes / 8)),
+            authorisation_ttl: context.authorisation_ttl,
             // A commit that bypasses the proxy is then seen within one poll interval, even if the table is not watched.
             ttl: own.ttl.min(settings.poll_interval),
             separator: Mutex::default(),
@@ -179,22 +188,24 @@ impl Proxy {
         // Read before the request is sent, so that a response that races with a commit is stored as stale.
         let (epoch, now) = (self.status.proxy.epoch(resource), self.clock.now());
         let fresh_until = now.after(self.ttl);
-        let is_usable =
-            |entry: &Entry| entry.usable_until.is_none_or(|end| self.clock.wall() < end);
-        let cached = lock(&self.cache).get(&key).filter(is_usable);
+        let mut cached = lock(&self.cache).get(&key).filter(|entry| self.is_usable(entry));
         if let Some(entry) = &cached {
             let is_fresh = entry.epoch == epoch && now < entry.fresh_until;
             if is_fresh && !message::has_directive(&call.headers, "no-cache") {
                 return Ok((entry.clone(), ProxyOutcome::Hit));
             }
-            call.headers.extend(entry.upstream_etag.clone().map(|etag| (IF_NONE_MATCH, etag)));
         }
+        cached.take_if(|entry| !self.may_revalidate(entry));
+        if let Some(etag) = cached.as_ref().and_then(|entry| entry.upstream_etag.clone()) {
+            call.headers.insert(IF_NONE_MATCH, etag);
+        }
+        // Loads never share a request: one that is in flight may have been answered before a commit.
         let mut reply = self.send_preferring_keys(&call, resource).await?;
         if call.headers.remove(IF_NONE_MATCH).is_some()
             && reply.status() == StatusCode::NOT_MODIFIED
         {
             // Check again, because the credentials have aged during the request.
-            if let Some(entry) = cached.filter(is_usable) {
+            if let Some(entry) = cached.filter(|entry| self.may_revalidate(entry)) {
                 let entry = Entry { epoch, fresh_until, ..entry };
                 lock(&self.cache).insert(key, entry.clone());
                 return Ok((entry, ProxyOutcome::Revalidated));
@@ -212,13 +223,30 @@ impl Proxy {
             _ => Some(UnixMillis(0)),
         };
         let is_storable = !message::has_directive(reply.headers(), "no-store")
-            && !reply.headers().contains_key(SET_COOKIE);
+            && !reply.headers().contains_key(SET_COOKIE)
+            && (upstream_etag.is_some() || !self.ttl.is_zero());
+        let grant = self.grant(resource, &reply);
         let reply = self.adapt(&call, resource, reply).await?;
-        let entry = Entry { reply, upstream_etag, epoch, fresh_until, usable_until };
-        if is_storable && is_usable(&entry) {
+        let renew_at = now.after(self.authorisation_ttl);
+        let mut entry = Entry { reply, upstream_etag, epoch, fresh_until, usable_until, renew_at };
+        if let Some(grant) = grant {
+            self.reuse_credentials(key, &call, grant, &mut entry)?;
+        } else {
+            lock(&self.issued).remove(&key);
+        }
+        if is_storable && self.is_usable(&entry) {
             lock(&self.cache).insert(key, entry.clone());
         }
         Ok((entry, ProxyOutcome::Miss))
+    }
+
+    fn is_usable(&self, entry: &Entry) -> bool {
+        entry.usable_until.is_none_or(|end| self.clock.wall() < end)
+    }
+
+    fn may_revalidate(&self, entry: &Entry) -> bool {
+        let has_credentials = entry.usable_until.is_some();
+        !has_credentials || (self.is_usable(entry) && self.clock.now() < entry.renew_at)
     }
 
     /// The cause is only logged: it may name keys, and the catalog has not authenticated the caller yet.
@@ -312,18 +340,33 @@ impl Proxy {
         }
         let body = reply.body().clone();
         let mut envelope = Envelope::parse(&body)?;
-        if let Some(version) = envelope.table_version() {
-            reply.headers_mut().insert(ETAG, message::table_etag(&version, &call.target));
+        let is_table = envelope.table_version().is_some();
+        if self.rewrite(call, resource, &mut envelope).await? {
+            *reply.body_mut() =
+                self.budget.adopt(envelope.encode()).map_err(ProxyError::Response)?;
         }
+        if is_table {
+            message::set_table_etag(&mut reply, &call.target);
+        }
+        Ok(reply)
+    }
+
+    /// Returns false if this kind of response is passed on as it is.
+    async fn rewrite(
+        &self,
+        call: &Call,
+        resource: &Resource,
+        envelope: &mut Envelope<'_>,
+    ) -> Result<bool, ProxyError> {
         match (resource, &self.rewriter) {
             (Resource::Config, rewriter) => {
-                let config = rewrite::catalog_config(&mut envelope, rewriter.is_some())?;
+                let config = rewrite::catalog_config(envelope, rewriter.is_some())?;
                 let moved = self.root.moved_to(config.uri.as_deref());
                 lock(&self.status.proxy.routes_root).get_or_insert(moved);
                 *lock(&self.separator) = config.separator;
             }
             (Resource::TableAccess { table_path }, Some(rewriter))
-                if rewriter.applies(&envelope, None) =>
+                if rewriter.applies(envelope, None) =>
             {
                 // A credential's prefix may be a bare scheme: only the table tells whether it is served here.
                 let folders = match self.locate(call, table_path).await {
@@ -331,18 +374,17 @@ impl Proxy {
                     Err(ProxyError::NoLocation(StatusCode::NOT_FOUND)) => None,
                     located => Some(located?),
                 };
-                rewriter.table(&mut envelope, folders.as_ref(), false)?;
+                rewriter.table(envelope, folders.as_ref(), false)?;
             }
             (Resource::Table(_) | Resource::Tables(_), Some(rewriter)) => {
-                let Some(folders) = envelope.table_folders() else { return Ok(reply) };
+                let Some(folders) = envelope.table_folders() else { return Ok(false) };
                 let is_commit =
                     matches!(resource, Resource::Table(_)) && call.method == Method::POST;
-                rewriter.table(&mut envelope, Some(&folders), !is_commit)?;
+                rewriter.table(envelope, Some(&folders), !is_commit)?;
             }
-            _ => return Ok(reply),
+            _ => return Ok(false),
         }
-        *reply.body_mut() = self.budget.adopt(envelope.encode()).map_err(ProxyError::Response)?;
-        Ok(reply)
+        Ok(true)
     }
 
     /// Loads a table with the credentials of `call`, and returns its folders.

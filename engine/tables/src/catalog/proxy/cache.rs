@@ -13,7 +13,7 @@ use super::message::Reply;
 use crate::catalog::transport::Call;
 
 /// Charged for an entry, and for each of its headers, on top of their text.
-const ENTRY_OVERHEAD_BYTES: usize = 1024;
+pub(super) const ENTRY_OVERHEAD_BYTES: usize = 1024;
 const HEADER_OVERHEAD_BYTES: usize = 256;
 /// Headers that are known not to affect a response. All others are part of the key, because they may carry an identity
 /// or select a tenant.
@@ -33,9 +33,17 @@ pub(super) struct Entry {
     pub(super) fresh_until: Monotonic,
     /// Set for a response with credentials. After this time it is not served, even if the catalog returns 304.
     pub(super) usable_until: Option<UnixMillis>,
+    /// From this time on, a response with credentials is fetched again instead of being revalidated. Most catalogs
+    /// derive the ETag from the metadata alone, so a 304 does not show that the grant is the same.
+    pub(super) renew_at: Monotonic,
 }
 
-impl Entry {
+/// The memory that a value of a [`Cache`] is charged for.
+pub(super) trait Weight {
+    fn weight_bytes(&self) -> usize;
+}
+
+impl Weight for Entry {
     fn weight_bytes(&self) -> usize {
         let headers = self.reply.headers().iter();
         let headers =
@@ -72,9 +80,14 @@ pub(super) fn usable_until(body: &[u8], now: UnixMillis) -> Option<UnixMillis> {
     }
     let is_secret = |name: &String| SECRET_WORDS.iter().any(|word| name.contains(word));
     match credentials.expires_at() {
-        Some(end) => Some(UnixMillis(now.0.midpoint(end.0).min(end.0))),
+        Some(end) => Some(half_life(now, end)),
         None => never.filter(|_| config.keys().any(is_secret)),
     }
+}
+
+/// The middle of the life of credentials that were received `now`.
+pub(super) fn half_life(now: UnixMillis, end: UnixMillis) -> UnixMillis {
+    UnixMillis(now.0.midpoint(end.0).min(end.0))
 }
 
 /// Whether a response is for a table at a `vN.metadata.json`. Many catalogs derive the ETag from the location, and would
@@ -84,31 +97,36 @@ pub(super) fn has_reusable_location(body: &[u8]) -> bool {
     location.is_ok_and(|location| is_numbered_metadata(&location))
 }
 
-#[derive(Default)]
-pub(super) struct Cache {
-    entries: HashMap<Key, (u64, Entry)>,
+pub(super) struct Cache<T> {
+    entries: HashMap<Key, (u64, T)>,
     by_last_use: BTreeMap<u64, Key>,
     uses: u64,
     used_bytes: usize,
     bytes_max: usize,
 }
 
-impl Cache {
-    pub(super) fn new(bytes_max: usize) -> Cache {
-        Cache { bytes_max, ..Cache::default() }
+impl<T: Clone + Weight> Cache<T> {
+    pub(super) fn new(bytes_max: usize) -> Cache<T> {
+        Cache {
+            entries: HashMap::default(),
+            by_last_use: BTreeMap::new(),
+            uses: 0,
+            used_bytes: 0,
+            bytes_max,
+        }
     }
 
     pub(super) fn used_bytes(&self) -> usize {
         self.used_bytes
     }
 
-    pub(super) fn get(&mut self, key: &Key) -> Option<Entry> {
+    pub(super) fn get(&mut self, key: &Key) -> Option<T> {
         let entry = self.remove(key)?;
         self.insert(*key, entry.clone());
         Some(entry)
     }
 
-    pub(super) fn insert(&mut self, key: Key, entry: Entry) {
+    pub(super) fn insert(&mut self, key: Key, entry: T) {
         self.remove(&key);
         let Some(others_bytes_max) = self.bytes_max.checked_sub(entry.weight_bytes()) else {
             return;
@@ -123,7 +141,7 @@ impl Cache {
         self.entries.insert(key, (self.uses, entry));
     }
 
-    pub(super) fn remove(&mut self, key: &Key) -> Option<Entry> {
+    pub(super) fn remove(&mut self, key: &Key) -> Option<T> {
         let (last_use, entry) = self.entries.remove(key)?;
         self.by_last_use.remove(&last_use);
         self.used_bytes -= entry.weight_bytes();

@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use nilas_iceberg::catalog::CatalogError;
 use nilas_net::{hop, query};
 use serde_json::json;
-use xxhash_rust::xxh3::xxh3_128_with_seed;
+use sha2::{Digest, Sha256};
 
 use super::ProxyOutcome;
 use super::budget::BodyError;
@@ -124,14 +124,16 @@ pub(super) fn has_directive(headers: &HeaderMap, directive: &str) -> bool {
     directives.any(|it| it.eq_ignore_ascii_case(directive.as_bytes()))
 }
 
-/// Computes an ETag that is the same for create, commit and load responses, whichever of them the catalog tags.
-/// `snapshots=refs` is a different representation, and gets a different ETag.
-pub(super) fn table_etag(version: &str, target: &str) -> HeaderValue {
+/// Sets an ETag that covers the whole body, because a table's configuration and restrictions change without a commit.
+/// `snapshots=refs` is a different representation, and gets a different ETag. The hash is cryptographic, since the body
+/// may hold secrets.
+pub(super) fn set_table_etag(reply: &mut Reply, target: &str) {
     let snapshots =
         target.split_once('?').and_then(|(_, text)| query::find(text, "snapshots")?.value);
     let is_partial = snapshots.is_some_and(|mode| !mode.eq_ignore_ascii_case("all"));
-    let hash = xxh3_128_with_seed(version.as_bytes(), is_partial.into());
-    format!("\"{hash:032x}\"").try_into().expect("hexadecimal digits")
+    let digest = Sha256::new_with_prefix([u8::from(is_partial)]).chain_update(reply.body());
+    let etag = format!("\"{}\"", hex::encode(&digest.finalize()[..16]));
+    reply.headers_mut().insert(ETAG, etag.try_into().expect("hexadecimal digits"));
 }
 
 /// Turns a successful reply into a 304 if the client has it already.

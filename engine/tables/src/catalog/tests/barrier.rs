@@ -40,6 +40,7 @@ impl Proxied {
             issuer: SessionIssuer::new(None).unwrap(),
             places: Locations { buckets: vec![Glob::new("lake")], directory: None },
             clock: Clock::system(),
+            authorisation_ttl: NEVER,
             barrier: Some(barrier),
             file_barrier: None,
         };
