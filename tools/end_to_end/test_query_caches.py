@@ -45,6 +45,25 @@ def process(start):
         yield process
 
 
+@pytest.fixture(scope="module")
+def default_process(query, scripted, traffic):
+    with query.start({"query.node": traffic.endpoint.url}, catalogs=[scripted.item()]) as process:
+        yield process
+
+
+def hold_first_load(held, released):
+    """For a relay: delays the first response for the table `t`, which the catalog has already given."""
+
+    def intercept(request, forward):
+        reply = forward()
+        if request.path.endswith("/tables/t") and not held.is_set():
+            held.set()
+            released.wait(60)
+        return reply
+
+    return intercept
+
+
 def metadata_reads(records, *files):
     """The locations of the manifests and manifest lists that were requested, and of those `files` whose footer was."""
     ends = {file.path: f"-{file.size_bytes - 1}" for file in files}
@@ -86,6 +105,52 @@ def test_after_the_ttl_a_query_costs_one_304_and_sees_external_commits(start, sc
         assert counter(process.metrics(), "revalidations_total", "table") == 1
         scripted.append("expiring", table, 3)
         until("the new row", lambda: values(process, "expiring") == [1, 2, 3], 30)
+
+
+def test_by_default_a_query_sees_every_commit_and_an_unchanged_table_costs_one_304(default_process, scripted, traffic):
+    table = scripted.create("current", 1)
+    assert values(default_process, "current") == [1]
+    file = scripted.append("current", table, 2)
+    assert values(default_process, "current") == [1, 2]
+    asked, mark = len(scripted.requests), traffic.mark()
+    assert default_process.sql("SELECT count(*) FROM db.current a JOIN db.current b USING (n)") == [[2]]
+    assert [each.status for each in scripted.requests[asked:]] == [304]
+    assert metadata_reads(traffic.since(mark), file) == []
+
+
+def test_the_same_metadata_without_an_etag_is_not_parsed_again(default_process, scripted):
+    table = scripted.create("untagged", 1)
+
+    def parses(metadata, expected):
+        body = {"metadata-location": table.metadata_location, "metadata": metadata}
+        scripted.play("*/tables/untagged", body=json.dumps(body).encode(), times=1)
+        before = counter(default_process.metrics(), "misses_total", "manifest")
+        assert values(default_process, "untagged") == expected
+        return counter(default_process.metrics(), "misses_total", "manifest") > before
+
+    assert parses(table.metadata, [1])
+    assert not parses(dict(reversed(table.metadata.items())), [1])
+    scripted.append("untagged", table, 2)
+    assert parses(table.metadata, [1, 2])
+
+
+def test_a_query_does_not_share_a_load_that_began_before_it(query):
+    table = f"{query.namespace()}.t"
+    query.sql(f"CREATE TABLE {table} (n BIGINT)")
+    held, released = threading.Event(), threading.Event()
+    with (
+        CatalogRelay(query.seaweed) as relay,
+        query.start(catalog_url=relay.url) as process,
+        concurrent.futures.ThreadPoolExecutor() as pool,
+    ):
+        relay.intercept = hold_first_load(held, released)
+        early = pool.submit(process.sql, f"SELECT n FROM {table}")
+        assert held.wait(60)
+        query.sql(f"INSERT INTO {table} VALUES (1)")
+        late = pool.submit(process.sql, f"SELECT n FROM {table}")
+        until("both queries run", lambda: len(process.request("GET", "/v1/queries").json()["queries"]) == 2, 60)
+        released.set()
+        assert (early.result(), late.result()) == ([], [[1]])
 
 
 def test_concurrent_misses_share_one_load(process, scripted, traffic):
@@ -197,21 +262,13 @@ def test_a_load_that_a_commit_overtakes_is_not_used_again(query):
     table, other = f"{query.namespace()}.t", ("other", "other-secret-key")
     query.sql(f"CREATE TABLE {table} (n BIGINT)")
     held, released = threading.Event(), threading.Event()
-
-    def hold_first_load(request, forward):
-        reply = forward()
-        if request.path.endswith("/tables/t") and not held.is_set():
-            held.set()
-            released.wait(60)
-        return reply
-
     clients = [{"access_key": other[0], "secret_key": other[1]}]
     with (
         CatalogRelay(query.seaweed) as relay,
         query.start({"query.table_ttl": "1h"}, clients=clients, catalog_url=relay.url) as process,
         concurrent.futures.ThreadPoolExecutor() as pool,
     ):
-        relay.intercept = hold_first_load
+        relay.intercept = hold_first_load(held, released)
         slow = pool.submit(process.sql, f"SELECT n FROM {table}", credential=other)
         assert held.wait(60)
         process.sql(f"INSERT INTO {table} VALUES (1)")

@@ -212,7 +212,7 @@ def test_the_callers_rights_apply(sql):
 
 
 def test_an_outside_catalog_is_asked_once_for_each_table(query):
-    with CatalogRelay(query.seaweed) as relay, query.start({"query.table_ttl": "0s"}, catalog_url=relay.url) as process:
+    with CatalogRelay(query.seaweed) as relay, query.start(catalog_url=relay.url) as process:
         sql = functools.partial(process.sql, schema=process.namespace())
 
         def requests(statement):

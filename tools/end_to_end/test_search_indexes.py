@@ -155,7 +155,7 @@ def test_an_index_and_published_heat_preserve_each_other_and_tables_shows_the_in
 
 def test_commits_and_searches_of_writers_schedule_builds(query):
     reader = ("reader", "secret-of-the-reading-key")
-    keys = {"query.table_ttl": "0s", "search.index_rows_min": 100, "search.index_delay": "0s"}
+    keys = {"search.index_rows_min": 100, "search.index_delay": "0s"}
     with query.start(keys, clients=[{"access_key": reader[0], "secret_key": reader[1], "mode": "read_only"}]) as process:
         small, external, own = (VectorTable(process, rows_of(VECTORS[:count])) for count in (50, 500, 500))
         for table in (small, external, own):

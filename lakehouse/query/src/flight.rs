@@ -72,6 +72,7 @@ impl Call {
         let caller = authentication::authenticate(&service, &headers)?;
         service.lakehouse.verify(&caller).await?;
         let mut options = QueryOptions::from_headers(&headers)?;
+        options.is_verified = true;
         let text = |name| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
         options.defaults.catalog = text("catalog").map(String::from);
         options.defaults.schema = text("schema").map(String::from);

@@ -122,7 +122,6 @@ class Lake:
             "auth.session_secret": SESSION_SECRET,
             "cache.write_allocate": "all",
             "query.listen": f"127.0.0.1:{self._query_port}",
-            "query.table_ttl": "0s",
             "platform.listen": f"127.0.0.1:{platform_port}",
             "platform.access_key": NODE_ACCESS_KEY,
             "platform.catalog": True,

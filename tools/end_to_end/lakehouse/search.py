@@ -16,7 +16,7 @@ from .wordnet import Matrix
 
 INDEX, SKETCH = "nilas-vamana-v1", "apache-datasketches-theta-v1"
 # External commits are seen at once, and no build starts by itself.
-MANUAL = {"query.table_ttl": "0s", "search.index_rows_min": 1_000_000_000}
+MANUAL = {"search.index_rows_min": 1_000_000_000}
 TOLERANCE = 1e-6
 
 

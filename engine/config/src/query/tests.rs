@@ -11,7 +11,7 @@ fn the_defaults_are_the_documented_ones() {
     assert_eq!((query.listen.port(), query.role), (9003, QueryRole::All));
     assert_eq!((query.memory_bytes, query.query_memory_bytes), (2 * GIB, GIB));
     assert_eq!((query.manifest_cache_bytes, query.file_cache_bytes), (256 * MIB, 0));
-    assert_eq!((query.table_ttl.as_secs(), query.timeout.as_secs()), (30, 300));
+    assert_eq!((query.table_ttl.as_secs(), query.timeout.as_secs()), (0, 300));
 }
 
 #[test]

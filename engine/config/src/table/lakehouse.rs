@@ -29,9 +29,9 @@ section! {
         storage_key: Option<String> = key(Kind::Text, None,
             "The access key of the credential that is used for a caller with a bearer token if the catalog vends no \
              credentials. It is used only within the table's location.");
-        table_ttl: Duration = key(Kind::Duration { min_ns: 0, max_ns: DAY }, Some("30s"),
+        table_ttl: Duration = key(Kind::Duration { min_ns: 0, max_ns: DAY }, Some("0s"),
             "How long a catalog's response for a table is used before it is revalidated. It bounds the delay of external \
-             commits and of revoked permissions.");
+             commits and of revoked permissions. 0s: every query revalidates.");
         table_cache_entries: u64 = key(Kind::Count { min: 0, max: 10_000_000 }, Some("1000"),
             "Catalog responses that are cached, one per table and caller; 0 turns the cache off.");
         manifest_cache_bytes: u64 = key(OPTIONAL_BUDGET, Some("256MiB"),

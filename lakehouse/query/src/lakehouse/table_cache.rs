@@ -1,5 +1,8 @@
 //! The `table` cache: each caller's last response of the catalog for a table. An entry is used for `query.table_ttl`
 //! and then revalidated as its caller, so a revoked token is noticed within that time.
+//!
+//! The TTL counts from the moment at which the request was sent. With the default of zero, a lookup therefore shares
+//! only a request that was sent after the lookup began, and finds every commit that was acknowledged before it.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -12,7 +15,7 @@ use moka::policy::EvictionPolicy;
 use nilas_base::{Clock, Monotonic, Secret, UnixMillis};
 use nilas_config::QueryConfig;
 use nilas_iceberg::catalog::{LoadedTable, StorageCredentials, TableAnswer};
-use nilas_iceberg::change::is_numbered_metadata;
+use nilas_iceberg::change::{is_numbered_metadata, table_version};
 use tokio::task::JoinSet;
 
 use super::cache::{CacheStatistics, Counters, FileCaches, FileKey, task_failed};
@@ -48,6 +51,8 @@ pub(super) struct CatalogEntry {
     pub(super) claim: Arc<Claim>,
     /// Names `metadata` in the `manifest` cache.
     metadata_key: FileKey,
+    /// Is the same for two responses that describe one version of the table, whatever the order of their JSON.
+    version: String,
     etag: Option<String>,
     response_bytes: usize,
     /// At most half of the credentials' lifetime, which leaves the other half for the query.
@@ -144,7 +149,7 @@ impl TableCache {
         table: LoadedTable,
         files: &FileCaches,
     ) -> Result<CatalogEntry> {
-        self.entry(name, table, self.now(name), files).await
+        self.entry(name, table, self.now(name), None, files).await
     }
 
     async fn fetch(
@@ -154,8 +159,8 @@ impl TableCache {
         cached: Option<Arc<CatalogEntry>>,
         files: &FileCaches,
     ) -> Result<CatalogEntry> {
-        let cached = cached.filter(|entry| entry.etag.is_some() && self.is_usable(entry));
-        let etag = cached.as_ref().and_then(|entry| entry.etag.as_deref());
+        let cached = cached.as_deref();
+        let etag = cached.filter(|entry| self.is_usable(entry)).and_then(|it| it.etag.as_deref());
         let request = catalog.routes().await?.table(&name.in_catalog(), etag);
         let (action, requested) = (format!("load the table {name}"), self.now(name));
         let response = catalog.get(&request, &action).await.and_then(|response| {
@@ -164,13 +169,15 @@ impl TableCache {
         });
         if let (Ok(TableAnswer::Unchanged), Some(cached)) = (&response, cached) {
             self.counters.revalidations.fetch_add(1, Ordering::Relaxed);
-            return Ok(CatalogEntry { requested, ..Arc::unwrap_or_clone(cached) });
+            return Ok(CatalogEntry { requested, ..cached.clone() });
         }
         self.counters.misses.fetch_add(1, Ordering::Relaxed);
         match response {
             Ok(TableAnswer::Loaded(table)) => {
-                let entry = self.entry(name, *table, requested, files).await?;
-                self.forget_versions_before(&entry, files).await;
+                let entry = self.entry(name, *table, requested, cached, files).await?;
+                if cached.is_none_or(|it| it.metadata_key != entry.metadata_key) {
+                    self.forget_versions_before(&entry, files).await;
+                }
                 Ok(entry)
             }
             Ok(TableAnswer::Unchanged) => unreachable!("304 is only accepted for a cached entry"),
@@ -206,11 +213,14 @@ impl TableCache {
         entry.metadata.clone().ok()
     }
 
+    /// Takes the parsed metadata from the caller's `previous` entry if the table has not changed. A catalog without
+    /// ETags sends the whole document for every query.
     async fn entry(
         &self,
         name: &TableName,
         table: LoadedTable,
         requested: Moment,
+        previous: Option<&CatalogEntry>,
         files: &FileCaches,
     ) -> Result<CatalogEntry> {
         let LoadedTable { etag, metadata_location, metadata: json, credentials, config } = table;
@@ -225,10 +235,22 @@ impl TableCache {
         let kept_until = now + retention(self.ttl).as_millis() as u64;
         let valid_until = credentials.expires_at().map_or(u64::MAX, |end| now.midpoint(end.0));
         let usable_until = UnixMillis(kept_until.min(valid_until));
-        let metadata_key = metadata::key(name, &metadata_location, &json);
-        let metadata =
-            metadata::parse(metadata_key.clone(), &json, self.any_version(name), &files.manifests)
-                .await;
+        let version = table_version(&metadata_location, &json);
+        let unchanged = previous.filter(|it| {
+            // Without a location, too little tells the versions apart.
+            !metadata_location.is_empty()
+                && it.version == version
+                && it.response_bytes == json.len()
+                && it.metadata.is_ok()
+        });
+        let (metadata_key, metadata) = match unchanged {
+            Some(it) => (it.metadata_key.clone(), it.metadata.clone()),
+            None => {
+                let key = metadata::key(name, &metadata_location, &json);
+                let earlier = self.any_version(name);
+                (key.clone(), metadata::parse(key, &json, earlier, &files.manifests).await)
+            }
+        };
         let location = match &metadata {
             Ok(parsed) => parsed.metadata.location().to_owned(),
             Err(error) => metadata::location(&json).ok_or_else(|| error.clone())?,
@@ -242,6 +264,7 @@ impl TableCache {
             tables_endpoint: config.get(ownership::ENDPOINT_PROPERTY).cloned(),
             claim: Arc::new(Claim::from_config(|name| config.get(name).map(String::as_str))),
             metadata_key,
+            version,
             etag: etag.filter(|_| can_revalidate),
             response_bytes: json.len(),
             usable_until,

@@ -22,6 +22,8 @@ pub(crate) struct QueryOptions {
     pub rows_digest: Option<[u8; 32]>,
     /// Whether a statement that changes anything is refused.
     pub is_read_only: bool,
+    /// Whether the caller's token has been verified for this request, which may cost a request to the catalog.
+    pub is_verified: bool,
 }
 
 impl QueryOptions {
@@ -38,6 +40,7 @@ impl QueryOptions {
             idempotency_key: idempotency_key(headers)?,
             rows_digest: None,
             is_read_only: false,
+            is_verified: false,
         })
     }
 }

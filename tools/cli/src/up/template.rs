@@ -33,11 +33,7 @@ pub(super) fn for_new_lake(text: &str) -> String {
 pub(super) fn render(port: u16, bucket: Option<&Bucket>) -> Result<String, Failure> {
     let services = services(port, bucket).map_err(|error| error.to_string())?;
     let resources = resources(port, memory_bytes(), nilas_shards::available_cores());
-    let freshness = match bucket {
-        Some(_) => "mutable_ttl = \"0s\"  # another node may serve the same catalog\n",
-        None => "",
-    };
-    Ok(format!("{services}{resources}{freshness}"))
+    Ok(format!("{services}{resources}"))
 }
 
 /// The text ends within `[write_back]`.
@@ -106,7 +102,7 @@ layout = {layout}
     ))
 }
 
-/// The settings that depend on the machine. The text begins within `[write_back]`, and ends within `[cache]`.
+/// The settings that depend on the machine. The text begins within `[write_back]`.
 fn resources(port: u16, memory_bytes: u64, cores: usize) -> String {
     let budget = (memory_bytes / 4).max(BUDGET_BYTES_MIN);
     let percent = |share: u64| format!("\"{}MiB\"", budget * share / 100 / MIB);
@@ -125,7 +121,6 @@ drain_idle_timeout = "50ms"
 # The sizes below add up to about a quarter of the memory of the machine at the first start.
 [query]
 listen = "127.0.0.1:{sql_port}"
-table_ttl = "0s"
 memory_bytes = {all_queries}
 query_memory_bytes = {one_query}
 column_cache_bytes = {columns}

@@ -14,7 +14,7 @@ from typing import Any
 
 from .. import engine
 
-# As long as `query.table_ttl` by default.
+# As long as the `query.table_ttl` of `Stack.query_process`.
 ATTACH_OPTIONS = ["MAX_TABLE_STALENESS '30 seconds'"]
 # The defaults of `query.memory_bytes` and `query.column_cache_bytes` together.
 MEMORY_LIMIT = "3GiB"
