@@ -137,6 +137,15 @@ resource "aws_autoscaling_group" "node" {
   depends_on = [aws_iam_role_policy.node]
 
   lifecycle {
+    # The module does not generate the secret, because the Terraform state would then hold it.
+    precondition {
+      condition     = var.instance_count <= 1 || local.is_cluster || var.independent_nodes
+      error_message = "Several nodes must form a cluster: store the output of `openssl rand -hex 32` in Secrets Manager, and add it to secret_arns as cluster-secret. Or set independent_nodes = true for caches that do not see each other's writes at once."
+    }
+    precondition {
+      condition     = !(local.is_cluster && var.independent_nodes)
+      error_message = "Set either independent_nodes or cluster-secret in secret_arns, not both."
+    }
     precondition {
       condition     = !local.is_cluster || var.instance_count <= 58
       error_message = "Set instance_count to 58 or less: a cluster has at most 64 members, and a refresh adds 10%."

@@ -76,9 +76,16 @@ variable "instance_type" {
 }
 
 variable "instance_count" {
-  description = "Number of nodes. They are independent caches unless secret_arns has cluster-secret."
+  description = "Number of nodes. More than one form a cluster, which needs cluster-secret in secret_arns."
   type        = number
   default     = 2
+}
+
+variable "independent_nodes" {
+  description = "Allows several nodes without cluster-secret. Each is then a cache of its own, and may serve a table's file after it was deleted through another node."
+  type        = bool
+  default     = false
+  nullable    = false
 }
 
 variable "buckets" {

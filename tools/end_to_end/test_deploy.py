@@ -35,7 +35,7 @@ from lakehouse.process import Child, accepts
 from lakehouse.recorder import REPOSITORY
 from lakehouse.user_data import Ec2Host
 
-VALUES = {"existingSecret": "keys", "config": {"origin": {"endpoint": "https://s3.example.com"}}}
+VALUES = {"existingSecret": "keys", "replicas": 1, "config": {"origin": {"endpoint": "https://s3.example.com"}}}
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason=machine.NEEDS_ROOT)
 
 
@@ -254,6 +254,11 @@ def test_the_chart_needs_no_endpoint_on_aws():
         ("config.origin.endpoint=", "set config.origin.endpoint"),
         ("config.origin.secret_key=x", "set secret_key_file"),
         ("config.server.listen=x", "the chart sets it"),
+        ("cluster.enabled=true", "set cluster.existingSecret"),
+        ("replicas=2", "set cluster.existingSecret"),
+        ("replicas=2,cluster=null", "set cluster.existingSecret"),
+        ("cluster.enabled=maybe", "auto, true or false"),
+        ("cluster.enabled=false,cluster.existingSecret=keys", "not both"),
         ("config.cluster.warm_window=1m", "set cluster.existingSecret"),
         ("cluster.existingSecret=keys,cluster.zoneLabel=rack,config.cluster.zone=x", "not both"),
         ("cluster.existingSecret=keys,config.cluster.name=x", "the chart sets it"),
@@ -272,6 +277,7 @@ def test_the_chart_takes_null_for_an_absent_setting_and_a_number_for_a_tag():
 
 def test_the_chart_opens_the_peer_port_to_members_only_and_only_in_a_cluster():
     assert not re.search("9002|cluster[]/]|NetworkPolicy", json.dumps(render_chart(VALUES)))
+    assert not re.search("9002|cluster[]/]|NetworkPolicy", json.dumps(render_chart(VALUES, "--set=replicas=2,cluster.enabled=false")))
     assert render_chart(VALUES, "--set=cluster=null") == render_chart(VALUES)
     objects = render_chart(VALUES, "--set=cluster.existingSecret=keys,config.catalog[0].proxy_listen=0.0.0.0:8181")
     members = {"podSelector": objects["StatefulSet"]["spec"]["selector"]}

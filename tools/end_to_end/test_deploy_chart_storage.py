@@ -14,7 +14,7 @@ from lakehouse.node import run
 from lakehouse.process import free_ports
 from lakehouse.seaweed import OBJECT_BUCKET
 
-VALUES = {"existingSecret": "keys"}
+VALUES = {"existingSecret": "keys", "replicas": 1}
 STORE = {"path": "/var/cache/nilas/nilas.store", "bytes": "256MiB", "layout": f"{OBJECT_BUCKET}/layout.json"}
 BLOCK = {"location": f"s3://{OBJECT_BUCKET}/devices", "listen": "0.0.0.0:10809", "client_ca_bundle": "/etc/nilas/secrets/ca.pem"}
 NBD_VALUES = VALUES | {"tls": {"existingSecret": "tls"}, "config": {"write_back": STORE, "block": BLOCK}}

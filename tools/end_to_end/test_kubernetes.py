@@ -1,5 +1,6 @@
 """The chart and the platform's Pods on a real API server, under the chart's Role and the `restricted` standard."""
 
+import base64
 import concurrent.futures
 import json
 
@@ -41,6 +42,40 @@ def release(api):
         ]
         api.helm(*install, *(f"--set={it}" for it in everything), values=PLATFORM_VALUES)
         yield home, pods
+
+
+def cluster_secret(api, namespace):
+    """The content of the secret that the nodes mount, or None if they form no cluster."""
+    pod = api.call("GET", f"/apis/apps/v1/namespaces/{namespace}/statefulsets/nilas")["spec"]["template"]["spec"]
+    names = [it["secret"]["secretName"] for it in pod["volumes"] if it["name"] == "cluster"]
+    settings = {it["metadata"]["name"]: it.get("data", {}).get("nilas.toml", "") for it in api.items(namespace, "configmaps")}
+    assert [name for name, text in settings.items() if "[cluster]" in text] == ["nilas"] * len(names)
+    return api.call("GET", f"/api/v1/namespaces/{namespace}/secrets/{names[0]}")["data"]["cluster-secret"] if names else None
+
+
+def test_by_default_the_nodes_form_a_cluster_whose_secret_survives_upgrades(api):
+    values = {key: value for key, value in PLATFORM_VALUES.items() if key != "replicas"}
+    with api.namespace() as home:
+        install = ["upgrade", "--install", "nilas", CHART, f"--namespace={home}"]
+        api.helm(*install, values=values)
+        first = cluster_secret(api, home)
+        assert len(base64.b64decode(first)) >= 32
+        rotated = base64.b64encode(base64.b64decode(first) + b"\n" + b"new" * 16).decode()
+        api.call("PATCH", f"/api/v1/namespaces/{home}/secrets/nilas-generated-cluster-secret", {"data": {"cluster-secret": rotated}})
+        for replicas in (3, 1):
+            api.helm(*install, f"--set=replicas={replicas}", values=values)
+            assert cluster_secret(api, home) == rotated
+
+
+def test_an_upgrade_makes_a_cluster_only_if_asked_to(api):
+    with api.namespace() as home:
+        install = ["upgrade", "--install", "nilas", CHART, f"--namespace={home}", "--set=existingSecret=keys"]
+        api.helm(*install, "--set=cluster.enabled=false")
+        assert cluster_secret(api, home) is None
+        with pytest.raises(AssertionError, match=r"set cluster\.enabled=true"):
+            api.helm(*install)
+        api.helm(*install, "--set=cluster.enabled=true")
+        assert cluster_secret(api, home)
 
 
 @pytest.mark.parametrize("workload", ["statefulsets/nilas", "deployments/nilas-query", "deployments/nilas-platform"])

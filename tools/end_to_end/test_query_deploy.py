@@ -13,7 +13,7 @@ from lakehouse.deployment import CHART, CLUSTER_SECRETS, DEPLOY, Host, chart_inp
 from lakehouse.query import ANNOUNCEMENT, QUERY
 from lakehouse.recorder import REPOSITORY
 
-VALUES = {"existingSecret": "keys", "query": {"enabled": True}, "config": {"catalog": [{"name": "lake", "url": "https://c"}]}}
+VALUES = {"existingSecret": "keys", "replicas": 1, "query": {"enabled": True}, "config": {"catalog": [{"name": "lake", "url": "https://c"}]}}
 
 
 def render(values, *flags):

@@ -1,4 +1,4 @@
-# Independent caches of the same origin, or one cluster of up to 64 with cluster.existingSecret.
+# Several nodes form a cluster, of up to 64; see cluster.enabled.
 replicas: 2
 
 image:
@@ -40,8 +40,12 @@ drain:
   storeSeconds: 300
 
 cluster:
-  # A Secret with the key cluster-secret; it may be existingSecret. With it, the pods form a cluster
-  # (docs/CLUSTER.md). Optional settings such as warm_window go into config.cluster.
+  # Whether the pods form a cluster (docs/CLUSTER.md). Optional settings such as warm_window go into config.cluster.
+  # auto: with more than one replica, or with cluster.existingSecret. true: always.
+  # false: independent caches, which may serve a table's file after it was deleted through another pod.
+  enabled: auto
+  # A Secret with the key cluster-secret; it may be existingSecret. "": `helm install` generates one, and upgrades keep
+  # it. `helm template`, which Argo CD uses, cannot do that, and needs this value.
   existingSecret: ""
   # The label of the hosts that names their zone or rack. An init container reads it, which needs a ClusterRole.
   # "": the pod's own label topology.kubernetes.io/zone, which Kubernetes sets from version 1.35.
@@ -146,8 +150,8 @@ seccompProfile:
 service:
   type: ClusterIP
   port: 9000
-  # ClientIP keeps a client on one replica, so that it reads its own overwrites at once.
-  # A cluster does not need that: None spreads a client's connections over the pods.
+  # ClientIP keeps a client on one replica, which NBD and independent caches need.
+  # Otherwise, None spreads a client's connections over the pods.
   sessionAffinity: ClientIP
   # Sends a client to the pods of its own zone, if one of them is ready.
   preferSameZone: true

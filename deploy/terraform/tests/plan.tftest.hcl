@@ -36,6 +36,8 @@ variables {
   buckets      = ["lake"]
   package      = { bucket = "packages", key = "nilas.deb", sha256 = "0000000000000000000000000000000000000000000000000000000000000000" }
   secret_arns  = { "credentials.toml" = "arn:a", "admin-token" = "arn:b" }
+
+  instance_count = 1
 }
 
 run "budgets_follow_the_instance_type" {
@@ -56,7 +58,28 @@ run "a_read_only_role_cannot_write" {
   }
 }
 
-run "without_a_cluster_secret_the_nodes_are_independent" {
+run "several_nodes_need_a_cluster_secret" {
+  command = plan
+  variables {
+    instance_count = 2
+  }
+  expect_failures = [aws_autoscaling_group.node]
+}
+
+run "a_cluster_is_not_independent" {
+  command = plan
+  variables {
+    independent_nodes = true
+    secret_arns       = { "credentials.toml" = "arn:a", "admin-token" = "arn:b", "cluster-secret" = "arn:c" }
+  }
+  expect_failures = [aws_autoscaling_group.node]
+}
+
+run "independent_nodes_have_no_peer_port" {
+  variables {
+    instance_count    = 2
+    independent_nodes = true
+  }
   assert {
     condition     = length(aws_security_group.node.ingress) == 2 && !strcontains(aws_iam_role_policy.node.policy, "ec2:")
     error_message = "The peer port is open, or the role can list instances."
@@ -65,7 +88,8 @@ run "without_a_cluster_secret_the_nodes_are_independent" {
 
 run "a_cluster_opens_the_peer_port_to_its_members_only" {
   variables {
-    secret_arns = { "credentials.toml" = "arn:a", "admin-token" = "arn:b", "cluster-secret" = "arn:c" }
+    instance_count = 2
+    secret_arns    = { "credentials.toml" = "arn:a", "admin-token" = "arn:b", "cluster-secret" = "arn:c" }
   }
   assert {
     condition     = one([for rule in aws_security_group.node.ingress : rule.self && rule.cidr_blocks == null if rule.to_port == 9002])

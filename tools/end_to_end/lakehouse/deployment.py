@@ -209,7 +209,7 @@ def wait_for_cluster(hosts):
 def chart_inputs(origin):
     """Values for this origin, and the Secrets that they name."""
     keys = {"endpoint": origin.url, "access_key": origin.access_key, "secret_key_file": "/etc/nilas/secrets/origin"}
-    return {"existingSecret": "keys", "config": {"origin": keys}}, {"keys": {**SECRETS, "origin": origin.secret_key}}
+    return {"existingSecret": "keys", "replicas": 1, "config": {"origin": keys}}, {"keys": {**SECRETS, "origin": origin.secret_key}}
 
 
 class Load:

@@ -24,6 +24,7 @@ WAIT_SECONDS_MAX = 240
 # The least with which the chart lets the platform start Pods.
 PLATFORM_VALUES = {
     "existingSecret": "keys",
+    "replicas": 1,
     "query": {"enabled": True},
     "platform": {"enabled": True},
     "config": {"catalog": [{"name": "lake"}], "platform": {"access_key": "key", "postgres_file": "/etc/nilas/secrets/postgres"}},

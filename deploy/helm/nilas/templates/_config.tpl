@@ -58,7 +58,7 @@ cluster:
   {{- fail "set config.origin.endpoint to a URL, or remove it to use AWS" -}}
 {{- end -}}
 {{- if and $config.cluster (not (include "nilas.clusterSecret" .)) -}}
-  {{- fail "config.cluster needs a secret: set cluster.existingSecret" -}}
+  {{- fail "config.cluster needs a cluster: set cluster.existingSecret, or cluster.enabled=true" -}}
 {{- end -}}
 {{- range $key := list "name" "advertise" -}}
   {{- if hasKey ($config.cluster | default dict) $key -}}

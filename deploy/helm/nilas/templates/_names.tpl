@@ -2,9 +2,43 @@
 {{- contains "nilas" .Release.Name | ternary .Release.Name (printf "%s-nilas" .Release.Name) | trunc 52 | trimSuffix "-" -}}
 {{- end -}}
 
-{{/* Empty without a cluster, also after `helm upgrade --reuse-values` from a chart that had none. */}}
+{{/* cluster.enabled as text. `helm upgrade --reuse-values` may lack the value, or all of `cluster`. */}}
+{{- define "nilas.clusterMode" -}}
+{{- $mode := (.Values.cluster).enabled -}}
+{{- $mode = kindIs "invalid" $mode | ternary "auto" (toString $mode) -}}
+{{- if not (has $mode (list "auto" "true" "false")) -}}
+  {{- fail "set cluster.enabled to auto, true or false" -}}
+{{- end -}}
+{{- if and (eq $mode "false") (.Values.cluster).existingSecret -}}
+  {{- fail "set either cluster.existingSecret or cluster.enabled=false, not both" -}}
+{{- end -}}
+{{- $mode -}}
+{{- end -}}
+
+{{/* Not empty if the chart owns the cluster's secret. A cluster that shrinks to one node stays a cluster, because the
+members that leave hand their stores over to that node. */}}
+{{- define "nilas.generatesClusterSecret" -}}
+{{- $mode := include "nilas.clusterMode" . -}}
+{{- if and (ne $mode "false") (not (.Values.cluster).existingSecret) -}}
+  {{- if or (eq $mode "true") (gt (int .Values.replicas) 1) -}}
+    true
+  {{- else if lookup "v1" "Secret" .Release.Namespace (include "nilas.generatedSecretName" .) -}}
+    true
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{- define "nilas.generatedSecretName" -}}
+{{ include "nilas.name" . }}-generated-cluster-secret
+{{- end -}}
+
+{{/* The name of the Secret that has the key cluster-secret. Empty without a cluster. */}}
 {{- define "nilas.clusterSecret" -}}
-{{- (.Values.cluster).existingSecret | default "" -}}
+{{- if include "nilas.generatesClusterSecret" . -}}
+  {{- include "nilas.generatedSecretName" . -}}
+{{- else -}}
+  {{- (.Values.cluster).existingSecret | default "" -}}
+{{- end -}}
 {{- end -}}
 
 {{/* Helm would print a tag such as 20260301 with an exponent. */}}

@@ -53,7 +53,7 @@ host: {{ include "nilas.name" . }}-platform.{{ .Release.Namespace }}.svc
 {{- $host := printf "%s://%s" $scheme (include "nilas.name" .) -}}
 {{- $node := printf "%s.%s.svc:%v" $host .Release.Namespace .Values.service.port -}}
 {{- $config := deepCopy (omit .Values.config "cluster" "write_back" "block" "wal") -}}
-{{- $values := omit .Values "cluster" -}}
+{{- $values := set (omit .Values "cluster") "cluster" (dict "enabled" false) -}}
 {{- if and (eq .process "platform") (include "nilas.streamsWal" .) -}}
   {{- $node = printf "%s-internal.%s.svc:9000" $host .Release.Namespace -}}
   {{- $config = deepCopy .Values.config -}}

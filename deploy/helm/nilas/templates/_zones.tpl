@@ -1,6 +1,6 @@
 {{/* Not empty if an init container reads the zone from this label of the pod's host. */}}
 {{- define "nilas.zoneLabel" -}}
-{{- if and (include "nilas.clusterSecret" .) .Values.cluster.zoneLabel -}}
+{{- if and (include "nilas.clusterSecret" .) (.Values.cluster).zoneLabel -}}
   {{- if hasKey (.Values.config.cluster | default dict) "zone" -}}
     {{- fail "set either cluster.zoneLabel or config.cluster.zone, not both" -}}
   {{- end -}}

@@ -102,7 +102,7 @@ spec:
           startupProbe:
             periodSeconds: 2
             {{- if and $clusterSecret .Values.config.write_back }}
-            {{- $seconds := dig "redundancyWaitSeconds" 120 .Values.cluster | int }}
+            {{- $seconds := dig "redundancyWaitSeconds" 120 (.Values.cluster | default dict) | int }}
             {{- $admin := printf "%s://127.0.0.1:9001" (lower $scheme) }}
             exec:
               command: {{ list "sh" "-c" (.Files.Get "files/wait-for-redundancy.sh") "probe" $admin (toString $seconds) | toJson }}
