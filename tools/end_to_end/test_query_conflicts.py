@@ -40,8 +40,8 @@ def relay(shared_relay):
 
 @pytest.fixture(scope="module")
 def writer(query, shared_relay):
-    """A second process, whose catalog requests pass through the relay."""
-    with query.start(catalog_url=shared_relay.url) as process:
+    """A second process, whose catalog requests pass through the relay. It caches tables for long, which must not affect writes."""
+    with query.start({"query.table_ttl": "1h"}, catalog_url=shared_relay.url) as process:
         yield process
 
 
@@ -154,7 +154,7 @@ def test_a_commit_uses_the_token_that_came_with_the_table(writer, relay, table):
     assert table.ids() == [1]
 
 
-def test_a_statement_that_writes_reads_current_snapshots(query, table):
+def test_a_statement_that_writes_reads_current_snapshots(query, writer, table):
     source, copy = WrittenTable(query, "(id BIGINT)"), WrittenTable(query, None)
     last = f"(SELECT max(id) FROM {source})"
     for value, statement, expected in [
@@ -165,9 +165,9 @@ def test_a_statement_that_writes_reads_current_snapshots(query, table):
         (5, f"INSERT OVERWRITE {table} SELECT {last}", [5]),
         (6, f"CREATE TABLE {copy} AS SELECT {last} AS id", [5]),
     ]:
-        query.sql(f"SELECT * FROM {source}")
+        writer.sql(f"SELECT * FROM {source}")
         source.load().append(pyarrow.table({"id": [value]}))
-        query.sql(statement)
+        writer.sql(statement)
         assert table.ids() == expected, statement
     assert copy.ids() == [6]
 

@@ -12,6 +12,7 @@ import pytest
 from adbc_driver_flightsql import dbapi
 
 from lakehouse.client import until
+from lakehouse.query_tables import TableCatalog
 
 HEADER = "adbc.flight.sql.rpc.call_header."
 READER = {"access_key": "FLIGHTREADER", "secret_key": "secret-of-the-flight-reader", "mode": "read_only"}
@@ -149,6 +150,21 @@ def test_a_catalogs_bearer_token_is_accepted(query):
         options = {"adbc.flight.sql.authorization_header": f"Bearer {json.load(response)['access_token']}"}
     with dbapi.connect(f"grpc://127.0.0.1:{query.port}", db_kwargs=options, autocommit=True) as connection:
         assert run(connection, "SELECT 1") == [(1,)]
+
+
+def test_a_call_verifies_its_bearer_token_once(query, origin):
+    options = pyarrow.flight.FlightCallOptions(headers=[(b"authorization", b"Bearer alice")])
+    statement = command("CommandStatementQuery", field(1, "SELECT 1"))
+    with (
+        TableCatalog(origin) as catalog,
+        query.start(catalogs=[catalog.item()]) as process,
+        pyarrow.flight.connect(f"grpc://127.0.0.1:{process.port}") as client,
+    ):
+        client.get_flight_info(statement, options)
+        assert [each.bearer for each in catalog.asked("*/namespaces")].count("alice") == 1
+        catalog.tokens.remove("alice")
+        with pytest.raises(pyarrow.flight.FlightUnauthenticatedError):
+            client.get_flight_info(statement, options)
 
 
 def test_cancelling_a_call_ends_its_query(query):

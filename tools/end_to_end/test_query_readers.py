@@ -75,7 +75,7 @@ def test_a_ticket_delivers_the_announced_columns_or_fails(query, table):
         client, token = log_in(process)
         return client.do_get(ticket, pyarrow.flight.FlightCallOptions(headers=[token])).read_all().schema.names
 
-    with query.start() as other:
+    with query.start({"query.table_ttl": "1h"}) as other:
         old = ticket(other, "*")
         for added, columns, expected in [("a", "*", ["id", "a"]), ("b", "b", ["b"])]:
             query.sql(f"ALTER TABLE {table} ADD COLUMN {added} INT")

@@ -130,7 +130,7 @@ def test_a_cursor_keeps_its_snapshot_and_schema_in_another_process(query):
     name = f"{query.namespace()}.t"
     schema = pyarrow.schema([("a", pyarrow.int64()), ("b", pyarrow.int64())])
     table = query.catalog.create_table(name, schema, properties={"write.parquet.row-group-limit": "4"})
-    with query.start() as other:
+    with query.start({"query.table_ttl": "1h"}) as other:
         # This process now has the empty table in its cache.
         assert get(other, name, "rows")["rows"] == []
         for start in (0, 10, 20):

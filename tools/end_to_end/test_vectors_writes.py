@@ -32,8 +32,8 @@ def query(query):
 
 @pytest.fixture(scope="module")
 def writer(query):
-    """A second process, with a node of its own."""
-    with query.start(clients=[OTHER_CLIENT]) as process:
+    """A second process, with a node of its own. It caches tables for long, which must not affect its writes."""
+    with query.start({"query.table_ttl": "1h"}, clients=[OTHER_CLIENT]) as process:
         yield process
 
 
