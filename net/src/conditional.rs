@@ -45,6 +45,11 @@ pub enum Verdict {
 }
 
 impl<'a> Conditions<'a> {
+    /// The value of `If-Match`, as sent.
+    pub fn if_match(&self) -> Option<&'a [u8]> {
+        self.if_match
+    }
+
     /// Collects the conditional headers.
     pub fn of(head: &RequestHead<'a>) -> Conditions<'a> {
         let mut conditions = Conditions::default();

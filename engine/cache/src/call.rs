@@ -7,6 +7,7 @@
 mod replica;
 
 use std::cell::RefCell;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use nilas_origin::{AnswerBody, IdentityId, OriginAnswer, OriginError, Signer};
 use nilas_shards::store::{Leases, ReadKind};
 use nilas_shards::{Lane, POOLED_RESPONSES_MAX};
 use tokio::sync::oneshot;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::object::epoch::Moment;
 use crate::object::freshness::{TableRoots, Vouchers};
@@ -308,6 +310,18 @@ pub struct OpenWant {
     /// Whether this is an internal read, whose failures do not show how the origin serves clients.
     pub is_own: bool,
     pub requester: Requester,
+    /// The version that a range request names in `If-Match`.
+    pub pinned: Option<EtagHash>,
+}
+
+/// Stands for an ETag in a request that must be `Copy`. After a collision, the client's condition is still evaluated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EtagHash(NonZeroU64);
+
+impl EtagHash {
+    pub(crate) fn of(etag: &[u8]) -> EtagHash {
+        EtagHash(NonZeroU64::MIN | xxh3_64(etag))
+    }
 }
 
 impl OpenWant {
@@ -319,6 +333,7 @@ impl OpenWant {
         tail_start: None,
         is_own: false,
         requester: Requester::Local,
+        pinned: None,
     };
 }
 

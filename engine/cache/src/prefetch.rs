@@ -9,7 +9,6 @@ use nilas_base::ByteRange;
 use nilas_origin::Signer;
 
 use crate::call::{BlockWant, Requester};
-use crate::home::open::refresh::Refreshes;
 use crate::object::identity::{NameRef, ObjectName};
 use crate::object::mapping::Mapping;
 use crate::shard::Shard;
@@ -18,7 +17,6 @@ use crate::telemetry::scan_feed::{ScanEvent, ScanFeed, is_parquet};
 use history::ReaderHistory;
 
 pub(crate) struct Prefetch {
-    pub(crate) refreshes: Refreshes,
     scans: Arc<ScanFeed>,
 }
 
@@ -26,7 +24,7 @@ impl Sources {
     /// Turns prefetch on. Reads of Parquet files are reported to `scans`.
     #[must_use]
     pub(crate) fn with_prefetch(mut self, scans: Arc<ScanFeed>) -> Sources {
-        self.prefetch = Some(Prefetch { refreshes: Refreshes::default(), scans });
+        self.prefetch = Some(Prefetch { scans });
         self
     }
 }

@@ -20,7 +20,6 @@ pub struct CredentialSource {
     /// What stood in the file when the configuration was read.
     of_file: Vec<ClientCredential>,
     auth: AuthConfig,
-    has_public_buckets: bool,
     /// The key of the node itself at the origin, where it is given outright.
     own_key: Option<(String, String)>,
     system_folders: Option<SystemFolders>,
@@ -34,7 +33,6 @@ impl CredentialSource {
             configured: config.credentials[..own].to_vec(),
             of_file: config.credentials[own..].to_vec(),
             auth: config.auth.clone(),
-            has_public_buckets: !config.buckets.public.is_empty(),
             own_key: config.origin.settings.own_key(),
             system_folders: SystemFolders::of(&config.platform.location),
         }
@@ -50,10 +48,7 @@ impl CredentialSource {
     fn roster_after(&self, before: &Roster, of_file: &[ClientCredential]) -> Roster {
         let all = self.configured.iter().chain(of_file);
         let grants = all.map(|one| self.grant(before, one)).collect();
-        let roster = Roster::new(grants, self.auth.anonymous, self.auth.sigv2);
-        // Scoped credentials use the node's identity at the origin, as the readers of public buckets do.
-        let has_other_readers = self.has_public_buckets || self.auth.session_secret.is_some();
-        if has_other_readers { roster.with_public_readers() } else { roster }
+        Roster::new(grants, self.auth.anonymous, self.auth.sigv2)
     }
 
     fn grant(&self, before: &Roster, credential: &ClientCredential) -> Grant {
@@ -190,7 +185,6 @@ mod tests {
             exchange: false,
         };
         CredentialSource {
-            has_public_buckets: false,
             configured: Vec::new(),
             of_file,
             auth,

@@ -50,6 +50,8 @@ pub enum Signer {
 pub struct IdentityId(u64);
 
 impl IdentityId {
+    /// That of [`Signer::Node`].
+    pub const NODE: IdentityId = IdentityId(0);
     /// Set in the identities of vended keys, and in no others.
     const VENDED_BIT: u64 = 1 << 63;
     /// Set in the identities of signers with terms. In that of a vended key, it means a check by table.
@@ -86,7 +88,7 @@ impl IdentityId {
         IdentityId(digest >> 2 | IdentityId::TERMS_BIT)
     }
 
-    /// See [`Signer::is_isolated`].
+    /// Whether it is that of a vended key or of a signer with terms, whose denial says nothing about other identities.
     pub fn is_isolated(self) -> bool {
         self.0 >= IdentityId::TERMS_BIT
     }
@@ -111,15 +113,10 @@ impl Signer {
         }
     }
 
-    /// Whether it needs the origin's authorisation for itself even if all configured clients share one identity.
-    pub fn is_isolated(&self) -> bool {
-        matches!(self, Signer::Vended(..) | Signer::WithTerms(_))
-    }
-
     /// The signer's identity, or `None` if only the origin can determine it.
     pub fn identity(&self) -> Option<IdentityId> {
         match self {
-            Signer::Node => Some(IdentityId(0)),
+            Signer::Node => Some(IdentityId::NODE),
             Signer::Nobody => Some(IdentityId(1)),
             // 0 and 1 are taken. The secret is not hashed, so rotating it keeps the identity.
             Signer::Key(key) => Some(IdentityId((xxh3_64(key.access_key.as_bytes()) >> 2).max(2))),

@@ -290,7 +290,7 @@ pub(crate) fn serve_refuse(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let name = NameRef { bucket: &name.bucket, key: &name.key };
     by_table::refuse(shard, name, *identity);
     let is_forgotten = refuse_here(shard, name, *identity);
-    if is_forgotten && shard.access.has_one_identity() && !identity.is_isolated() {
+    if *identity == IdentityId::NODE {
         // A response that was requested before the refusal must not bring the mapping back.
         key_here(shard, name.bucket, name.key);
     }
@@ -316,13 +316,11 @@ pub(crate) async fn gone_here(shard: &Shard, hash: HomeHash) {
     }
 }
 
-/// Withdraws the authorisation of an identity that the origin has denied. Drops the mapping and returns true if no
-/// other identity may still be authorised.
+/// Withdraws the authorisation of an identity that the origin has denied. Drops the mapping and returns true if that
+/// is the node's own identity, or if no other may still be authorised.
 pub(crate) fn refuse_here(shard: &Shard, name: NameRef<'_>, identity: IdentityId) -> bool {
-    let is_unshared =
-        || shard.home.mappings.borrow_mut().peek(name).is_some_and(|it| it.is_vended_only);
-    let has_others = !shard.access.has_one_identity() || identity.is_isolated() || is_unshared();
-    let is_left = has_others && shard.home.mappings.borrow_mut().refuse(name, identity);
+    let is_left =
+        identity != IdentityId::NODE && shard.home.mappings.borrow_mut().refuse(name, identity);
     if !is_left {
         forget(shard, name);
     }

@@ -1,7 +1,8 @@
 //! Opens an object on its home shard: resolves the current version, and returns its first bytes if they are cached.
 //!
-//! A fresh mapping is used at once. Otherwise concurrent readers share one origin request, a [`Flight`]. `plan` builds
-//! the request, and in a cluster `peer` tries other nodes first. `spread` distributes the response body to the block
+//! A fresh mapping is used at once. Otherwise the reader needs an origin request, a [`Flight`]. Readers of an object that
+//! is revalidated for every read each have their own, and others share one. `plan` and `revalidation` build the request,
+//! and in a cluster `peer` tries other nodes first. `spread` distributes the response body to the block
 //! owners, and `install` records the mapping. `table` detects table folders, and `tail` tracks which part of a file's
 //! end is planning metadata.
 
@@ -11,8 +12,8 @@ mod install;
 mod lookup;
 mod peer;
 mod plan;
-pub(crate) mod refresh;
 mod request;
+mod revalidation;
 mod spread;
 pub(crate) mod table;
 mod tail;
@@ -26,7 +27,6 @@ pub(crate) use lookup::is_void;
 pub(crate) use lookup::permit;
 pub use plan::first_question;
 pub(crate) use plan::{FIRST_BODY_BYTES_MAX, class_of};
-pub use refresh::REFRESHES_MAX;
 pub(crate) use request::open;
 
 use std::cell::RefCell;
@@ -41,7 +41,7 @@ use nilas_origin::{AnswerBody, Class, OriginAnswer, OriginError, Signer, Ticket,
 use nilas_shards::Delivered;
 use nilas_shards::store::Leases;
 
-use crate::call::{Call, FillSource, Found, OpenAnswer, OpenWant, Requester};
+use crate::call::{Call, FillSource, Found, OpenAnswer, OpenCall, OpenWant, Requester};
 use crate::home::persist::Recovered;
 use crate::home::written::{self, Written};
 use crate::metrics::Tier;
@@ -57,7 +57,7 @@ use crate::owner::protect::WRITTEN_USES;
 use crate::shard::Shard;
 use crate::source::{Proven, Reply, is_failure};
 use crate::upload::assemble::hold_back;
-use install::{learn, note_refusal};
+use install::{Shown, learn, needs_decryption, note_refusal};
 use lookup::{at_hand, authoritative, believe, is_settled, known};
 use peer::{Asked, PeerLease};
 use plan::Plan;
@@ -70,6 +70,12 @@ pub struct Flight {
     signer: Signer,
     waiters: RefCell<Vec<Delivered<Call>>>,
     purpose: Purpose,
+    /// What the first reader wants.
+    want: OpenWant,
+    /// Whether later readers may wait for it too.
+    is_shared: bool,
+    /// Whether an earlier flight that cannot be shared is fetching the same range.
+    is_second: bool,
     /// Has the class of its most urgent waiter.
     ticket: Ticket,
     /// The checks by table that end with it.
@@ -83,15 +89,31 @@ enum Purpose {
     Read,
     /// The object was just written. Readers that join the flight send their own request if it fails.
     AfterWrite,
-    /// The mapping is about to expire.
-    Refresh,
 }
 
 impl Flight {
-    fn new(signer: Signer, purpose: Purpose, class: Class) -> Rc<Flight> {
+    fn new(signer: Signer, want: OpenWant, class: Class, is_shared: bool) -> Flight {
         let ticket = Ticket::for_cache(class);
         let (waiters, checks) = (RefCell::default(), RefCell::default());
-        Rc::new(Flight { signer, waiters, purpose, ticket, checks })
+        Flight {
+            signer,
+            waiters,
+            purpose: Purpose::Read,
+            want,
+            is_shared,
+            is_second: false,
+            ticket,
+            checks,
+        }
+    }
+
+    /// Whether the response can serve this reader too. A HEAD may not show that an identity may read the bytes.
+    fn suits(&self, call: &OpenCall) -> bool {
+        let proves_access = self.want.body
+            || !call.want.body
+            || self.purpose == Purpose::AfterWrite
+            || self.signer == Signer::Node;
+        self.is_shared && self.signer == call.signer && proves_access
     }
 
     /// How many clients wait for it.
@@ -125,7 +147,8 @@ pub fn find(
     want: &OpenWant,
     signer: &Signer,
 ) -> Option<Found> {
-    let mapping = authoritative(shard, name, signer)?;
+    let mapping = authoritative(shard, name, signer)
+        .or_else(|| lookup::pinned(shard, name, signer, want.pinned?))?;
     let is_passing = want.is_own && !is_settled(shard, name);
     if is_passing || lacks_checksums(&mapping, want) || want.requester == Requester::DoubtingPeer {
         return None;
@@ -177,9 +200,10 @@ fn join_flight(shard: &Rc<Shard>, delivered: Delivered<Call>) -> Option<Rc<Fligh
     let name = NameRef { bucket: &call.name.bucket, key: &call.name.key };
     let shares = may_share(shard, name);
     let class = fill::schedule::class_of(call.want.is_own);
-    if let Some(flight) = shard.home.flights.borrow().get(&name)
+    let listed = shard.home.flights.borrow().get(&name).cloned();
+    if let Some(flight) = &listed
         && shares
-        && flight.signer == call.signer
+        && flight.suits(call)
         && !Mutation::SingleflightDropped.is_planted()
     {
         flight.ticket.promote(class);
@@ -187,12 +211,14 @@ fn join_flight(shard: &Rc<Shard>, delivered: Delivered<Call>) -> Option<Rc<Fligh
         return Some(Rc::clone(flight));
     }
     let (want, signer, name) = (call.want, call.signer.clone(), name.to_name());
-    let flight = Flight::new(signer, Purpose::Read, class);
+    let is_second =
+        !shares && listed.is_some_and(|first| first.want.body && first.want.range == want.range);
+    let flight = Rc::new(Flight { is_second, ..Flight::new(signer, want, class, shares) });
     flight.waiters.replace(vec![delivered]);
-    if shares {
+    if !is_second {
         shard.home.flights.borrow_mut().insert(Arc::clone(&name), Rc::clone(&flight));
     }
-    shard.spawn(run_flight(Rc::clone(shard), Rc::clone(&flight), name, want));
+    shard.spawn(run_flight(Rc::clone(shard), Rc::clone(&flight), name));
     Some(flight)
 }
 
@@ -203,13 +229,17 @@ pub(crate) fn ask_beforehand(
     name: &Arc<ObjectName>,
     signer: Signer,
 ) -> (Beforehand, impl Future<Output = ()> + 'static) {
-    let flight = Flight::new(signer, Purpose::AfterWrite, Class::Demand);
-    if may_share(shard, name.as_ref().as_ref()) {
+    let want = OpenWant { checksums: true, ..OpenWant::HEAD };
+    let shares = may_share(shard, name.as_ref().as_ref());
+    let flight = Rc::new(Flight {
+        purpose: Purpose::AfterWrite,
+        ..Flight::new(signer, want, Class::Demand, shares)
+    });
+    if shares {
         shard.home.flights.borrow_mut().insert(Arc::clone(name), Rc::clone(&flight));
     }
-    let want = OpenWant { checksums: true, ..OpenWant::HEAD };
     let asked = Beforehand(Rc::clone(&flight));
-    (asked, run_flight(Rc::clone(shard), flight, Arc::clone(name), want))
+    (asked, run_flight(Rc::clone(shard), flight, Arc::clone(name)))
 }
 
 /// A flight that [`ask_beforehand`] started.
@@ -237,8 +267,8 @@ fn may_share(shard: &Shard, name: NameRef<'_>) -> bool {
         && !shard.is_held(name, shard.geometry.home_hash(name))
 }
 
-async fn run_flight(shard: Rc<Shard>, flight: Rc<Flight>, name: Arc<ObjectName>, want: OpenWant) {
-    let outcome = flight.ticket.clone().scope(pin!(ask(&shard, &name, want, &flight))).await;
+async fn run_flight(shard: Rc<Shard>, flight: Rc<Flight>, name: Arc<ObjectName>) {
+    let outcome = flight.ticket.clone().scope(pin!(ask(&shard, &name, &flight))).await;
     unlist(&shard, &name, &flight);
     match outcome {
         // The waiters did not send this request, so they retry instead of failing.
@@ -335,38 +365,31 @@ fn first_or_relay(outcome: &mut Option<Outcome>, is_own: bool) -> OpenAnswer {
 }
 
 /// Requests the object's mapping, and installs it if the response proves a version.
-async fn ask(
-    shard: &Rc<Shard>,
-    name: &Arc<ObjectName>,
-    want: OpenWant,
-    Flight { signer, purpose, .. }: &Flight,
-) -> Outcome {
+async fn ask(shard: &Rc<Shard>, name: &Arc<ObjectName>, flight: &Flight) -> Outcome {
+    let (want, signer) = (flight.want, &flight.signer);
     let hash = shard.geometry.home_hash(name.as_ref().as_ref());
     let known = known(shard, name);
     let moment = shard.moment(name.as_ref().as_ref(), hash);
     let written = written::find(shard, name, moment);
     let is_doubted = shard.cluster.as_deref().is_some_and(|local| local.is_doubted(hash));
     let mut era = moment.era();
-    let plan = match known.as_deref() {
+    let plan = match known.as_ref() {
         _ if written.is_some() => Plan::of_facts(name),
         // An empty ETag cannot make a GET conditional, but the headers show whether the blocks are still valid.
         Some(known) if &*known.etag == EMPTY_ETAG && known.era == moment.era() && !is_doubted => {
             Plan::of_headers(name, want)
         }
-        Some(known)
-            if &*known.etag != EMPTY_ETAG
-                && (*purpose == Purpose::Refresh
-                    || lookup::is_revalidated_by_head(
-                        shard,
-                        name.as_ref().as_ref(),
-                        want.body,
-                    )) =>
-        {
-            // The new mapping must find the blocks of the known one.
-            era = known.era;
-            Plan::of_revalidation(name, want)
+        Some(known) if &*known.etag != EMPTY_ETAG => {
+            let plan =
+                Box::pin(revalidation::plan(shard, known, want, signer, flight.is_second)).await;
+            if plan.is_some() {
+                // The new mapping must find the blocks of the known one.
+                era = known.era;
+            }
+            plan.unwrap_or_else(|| Plan::new(shard, name, want, Some(known)))
         }
-        known => Plan::new(shard, name, want, known),
+        None if flight.is_second => Plan::of_revalidation(name, want),
+        known => Plan::new(shard, name, want, known.map(|it| &**it)),
     };
     let tails = Tails::of(shard, want.tail_start, known.as_deref());
     let asking = Asking {
@@ -406,7 +429,10 @@ async fn ask_in_cluster(
         }
         // After a HEAD, a fill could take the doubted content from a peer.
         let needs_body = asking.is_doubted && !has_etag;
-        if !needs_body && lookup::needs_new_headers(shard, name.as_ref().as_ref()) {
+        if !needs_body
+            && !plan.is_part()
+            && lookup::needs_new_headers(shard, name.as_ref().as_ref())
+        {
             plan = Plan::of_headers(name, want);
         }
     }
@@ -484,6 +510,18 @@ async fn conclude(
     if is_silent && let Some(mapping) = at_hand(shard, name.as_ref().as_ref(), signer) {
         return Outcome::AtHand(mapping);
     }
+    let bodiless = match &reply {
+        Ok(Reply::Proven(proven)) if proven.range.is_empty() => Some(&proven.mapping),
+        Ok(Reply::Unchanged) => known.as_ref(),
+        _ => None,
+    };
+    let is_unproven = |it: &Arc<Mapping>| asking.want.body && needs_decryption(it, signer);
+    if bodiless.is_some_and(is_unproven) && !(plan.is_part() && asking.lease.is_none()) {
+        drop(reply);
+        let (asking, plan) =
+            (Asking { lease: None, ..asking }, Plan::of_part(name, ByteRange::new(0, 1)));
+        return Box::pin(send_request(shard, asking, plan, known)).await;
+    }
     match (reply, known) {
         (Err(error), _) => Outcome::Failed(error),
         (Ok(Reply::Proven(proven)), known) => {
@@ -491,7 +529,7 @@ async fn conclude(
         }
         (Ok(Reply::Unchanged), Some(mapping)) => {
             let mapping = asking.tails.tailed(mapping);
-            learn(shard, &mapping, asking);
+            learn(shard, &mapping, asking, Shown::Etag);
             Outcome::Current(mapping, None)
         }
         (Ok(Reply::Unchanged), None) => Outcome::Relay,
@@ -538,6 +576,6 @@ async fn accept_response(shard: &Rc<Shard>, asking: Asking<'_>, proven: Proven) 
     if let Some(written) = asking.written {
         written.check_kept(shard, &mapping).await;
     }
-    learn(shard, &mapping, asking);
+    learn(shard, &mapping, asking, if range.is_empty() { Shown::Headers } else { Shown::Bytes });
     Outcome::Current(mapping, (!range.is_empty()).then_some(source))
 }

@@ -229,7 +229,7 @@ impl Persist {
         self.overtake(hash);
         let Some(journal) = self.journal.get() else { return true };
         if known.journaled == Some(now)
-            || known.is_vended_only
+            || known.is_foreign
             || known.is_leased()
             || known.freshness != Freshness::Immutable
             || self.writes.borrow().concern(hash, name.bucket)

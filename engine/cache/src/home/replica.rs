@@ -11,7 +11,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nilas_base::ByteRange;
+use nilas_base::{ByteRange, Monotonic};
 use nilas_net::peer::Lifetime;
 use nilas_net::range::Resolved;
 use nilas_origin::{IdentityId, Signer};
@@ -29,6 +29,8 @@ use crate::shard::Shard;
 
 /// Reads within a second on one shard that make a request hot. A replica costs about as much as four calls.
 pub const HOT_READS_MIN: u32 = 8;
+/// Identities that one replica serves. Memory for all is reserved, and further ones read at the home.
+const READERS_MAX: usize = 16;
 
 /// One shard's replicas, and its means to revoke those of its own mappings.
 #[derive(Debug)]
@@ -78,9 +80,11 @@ impl Replica {
     fn new(Permit { mapping, until, validity, .. }: Permit, identity: IdentityId) -> Replica {
         let name = mapping.name.as_ref().as_ref().to_name();
         let mapping = Arc::new(Mapping { name, ..mapping.with_tail(mapping.tail_start) });
-        let mut readers = Readers::default();
-        readers.allow(identity, until);
-        Replica { mapping, validity, readers }
+        Replica { mapping, validity, readers: [(identity, until)].into_iter().collect() }
+    }
+
+    fn allow(&mut self, shard: &Shard, identity: IdentityId, until: Monotonic) {
+        self.readers.allow(identity, until, shard.reactor.clock().now(), READERS_MAX);
     }
 
     #[inline]
@@ -107,7 +111,7 @@ impl Replica {
 
 /// What a replica takes of the memory for mappings. It may outlive the home's counter.
 fn weight_bytes(mapping: &Mapping) -> u64 {
-    mapping.weight_bytes() + Readers::BYTES_MAX + Revoker::BYTES
+    mapping.weight_bytes() + READERS_MAX as u64 * Readers::BYTES_EACH + Revoker::BYTES
 }
 
 /// Opens an object for a client, if this shard has a replica that serves the read.
@@ -232,7 +236,7 @@ fn install(shard: &Shard, permit: Permit, identity: IdentityId) -> bool {
     let (name, key) = (mapping.name.as_ref().as_ref(), mapping.home_hash.0);
     // A replica that is still valid was so when the permit was issued, so both are of the same entry.
     if let Some(slot) = replicas.get(&key).filter(|slot| slot.value.is_of(shard, name)) {
-        slot.value.readers.allow(identity, permit.until);
+        slot.value.allow(shard, identity, permit.until);
         return true;
     }
     if let Some(void) = replicas.remove(&key) {

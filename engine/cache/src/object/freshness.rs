@@ -1,17 +1,17 @@
 //! Decides how long a mapping may be served without revalidation (docs/SEMANTICS.md).
 //!
-//! An immutable object is served until a write through the cache or a purge invalidates it. Any other object is
-//! revalidated after `cache.mutable_ttl`, or for every read under a strict prefix. The first rule that applies
-//! classifies an object:
+//! A mutable object is revalidated for every read, or after `cache.mutable_ttl` outside the strict prefixes. The first
+//! rule that applies classifies an object:
 //!
-//! - It is immutable if it matches one of the operator's globs, or if a watched table lists it.
+//! - It is *declared* immutable if it matches one of the operator's globs, or if a watched table lists it. It is then
+//!   served until a write through the cache or a purge invalidates it.
 //! - It is mutable if it is an unlisted file in the folder of a watched table whose files are all known.
-//! - Iceberg metadata is immutable by its name, except for `vN.metadata.json`, which a recreated table reuses.
-//! - A file under `data/` is immutable if the folder's parent, its *root*, is known to be a table's location.
+//! - It is immutable *by its name* if that has a generated ID, and it lies under the *root* of a table. Such a file can
+//!   still be deleted, so it is confirmed again after `cache.authorisation_ttl` and after a restart.
 //! - Everything else is mutable.
 //!
-//! A root is recognised once, from a request for the table's metadata or by listing `metadata/`. No read waits for that
-//! listing: revalidating the file costs about as much, and cannot queue behind the listings of thousands of folders.
+//! A root is recognised once, from a request for the table's metadata or by listing that. No read waits for the listing:
+//! revalidating the file costs about as much, and cannot queue behind the listings of thousands of folders.
 //!
 //! Roots are not persisted. Each journaled mapping records why its object is immutable ([`Voucher`]), so after a
 //! restart only the first new file of a table costs a listing.
@@ -21,12 +21,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nilas_base::{Glob, HashMap, Monotonic};
-use nilas_iceberg::change::is_numbered_metadata;
 use nilas_iceberg::mapper::Mapper;
 
 use crate::object::identity::NameRef;
 use crate::object::mapping::{Basis, Entry, Freshness};
-use crate::object::naming::{NameClass, name_class, table_root_of_metadata, table_roots};
+use crate::object::naming::{
+    METADATA_FOLDERS, NameClass, ancestors, has_write_once_name, likely_roots, name_class,
+    root_shown_by,
+};
 use crate::object::purge_log::PurgeScope;
 
 /// Memory for the roots that one shard remembers, tables and others together: about 100,000 short ones. Files under any
@@ -40,6 +42,8 @@ const ROOT_OVERHEAD_BYTES: usize = 64;
 pub struct FreshnessRules {
     /// How long a mutable object's mapping is served without revalidation. Zero revalidates every read.
     pub mutable_ttl: Duration,
+    /// For how much longer it serves a range whose `If-Match` names its version.
+    pub pinned_time: Duration,
     /// How long an expired mapping is still served while the origin is unavailable.
     pub stale_if_error: Duration,
     /// Patterns on `bucket/key` that match immutable objects.
@@ -55,16 +59,16 @@ pub enum Mutability {
     Immutable,
     /// The object may change at any time.
     Mutable,
-    /// A file under `data/` whose root has not been checked yet.
+    /// A file with a write-once name whose root has not been checked yet.
     Undecided,
 }
 
 /// The reason why an object counts as immutable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Voucher {
-    /// Its name or one of the operator's globs. Valid while the rules are unchanged.
+    /// One of the operator's globs or, up to release 0.3.0, the name of Iceberg metadata. Valid while the rules are unchanged.
     Rule,
-    /// It is a data file of a table that was recognised. Valid after a restart without a new listing.
+    /// It has a write-once name under a table that was recognised. Valid after a restart without a new listing.
     Table,
     /// A table of a watched catalog lists it. Valid while a snapshot contains the file.
     Catalog,
@@ -152,20 +156,32 @@ impl FreshnessJudge {
     }
 
     pub fn mutability(&self, name: NameRef<'_>) -> Mutability {
-        if self.matches_a_glob(name) || self.is_vouched(name) {
+        if self.is_declared(name) {
             return Mutability::Immutable;
         }
         // In a fully known table location, the catalog takes precedence over the file's name.
-        if self.vouchers.roots.contains(name) {
+        if !has_write_once_name(name.key) || self.vouchers.roots.contains(name) {
             return Mutability::Mutable;
         }
-        match name_class(name.key) {
-            // A table that is created again in the same place uses the same numbers.
-            NameClass::Metadata if is_numbered_metadata(name.key) => Mutability::Mutable,
-            NameClass::Metadata => Mutability::Immutable,
-            NameClass::Plain => Mutability::Mutable,
-            NameClass::DataFile => self.data_file_mutability(name),
+        let known = self.roots.get(name.bucket);
+        let is_table = |root: &str| known.and_then(|roots| roots.get(root)) == Some(&true);
+        if root_shown_by(name.key).is_some() || ancestors(name.key).any(is_table) {
+            Mutability::Immutable
+        } else if self.has_room_for_a_root() && self.undecided_root(name).is_some() {
+            Mutability::Undecided
+        } else {
+            Mutability::Mutable
         }
+    }
+
+    /// Whether a glob or a watched table says that the object is immutable.
+    pub(crate) fn is_declared(&self, name: NameRef<'_>) -> bool {
+        self.matches_a_glob(name) || self.is_vouched(name)
+    }
+
+    /// Whether a catalog may yet list a file that it listed before the restart.
+    pub(crate) fn awaits_catalogs(&self) -> bool {
+        self.rules.watches_catalogs && !self.vouchers.is_whole
     }
 
     /// Checks a mapping against the index. Doing this at lookup covers tables that are discovered late and mappings that
@@ -213,42 +229,25 @@ impl FreshnessJudge {
         self.mutability(name) == Mutability::Immutable && !self.is_vouched(name)
     }
 
-    fn data_file_mutability(&self, name: NameRef<'_>) -> Mutability {
-        let known = self.roots.get(name.bucket);
-        let mut undecided = false;
-        for root in table_roots(name.key) {
-            match known.and_then(|roots| roots.get(root)) {
-                Some(true) => return Mutability::Immutable,
-                Some(false) => {}
-                None => undecided = true,
-            }
-        }
-        if undecided && self.has_room_for_a_root() {
-            Mutability::Undecided
-        } else {
-            Mutability::Mutable
-        }
-    }
-
     /// The reason why an immutable object is immutable.
     pub fn voucher(&self, name: NameRef<'_>) -> Voucher {
-        match name_class(name.key) {
-            _ if self.matches_a_glob(name) => Voucher::Rule,
-            NameClass::Metadata if !is_numbered_metadata(name.key) => Voucher::Rule,
-            _ if self.is_vouched(name) => Voucher::Catalog,
-            NameClass::DataFile => Voucher::Table,
-            NameClass::Metadata | NameClass::Plain => Voucher::Rule,
+        if self.matches_a_glob(name) {
+            Voucher::Rule
+        } else if self.is_vouched(name) {
+            Voucher::Catalog
+        } else {
+            Voucher::Table
         }
     }
 
     /// Whether an object that was journaled as immutable still counts as such after a restart. A table root need not be
     /// recognised again. A catalog's listing stays valid while catalogs are watched and have not been read completely.
     pub(crate) fn still_believes(&self, name: NameRef<'_>, voucher: Voucher) -> bool {
-        let may_vouch = self.rules.watches_catalogs && !self.vouchers.is_whole;
         match (self.mutability(name), voucher) {
             (Mutability::Immutable, _) | (Mutability::Undecided, Voucher::Table) => true,
-            (_, Voucher::Catalog) => may_vouch,
-            (Mutability::Undecided | Mutability::Mutable, _) => false,
+            (Mutability::Undecided, Voucher::Rule) => name_class(name.key) == NameClass::Metadata,
+            (_, Voucher::Catalog) => self.awaits_catalogs(),
+            (Mutability::Mutable, _) => false,
         }
     }
 
@@ -269,13 +268,9 @@ impl FreshnessJudge {
         }
     }
 
-    /// The roots above a key that have not been checked yet, the innermost first.
-    pub(crate) fn undecided_roots(&self, name: NameRef<'_>) -> Vec<String> {
-        let known = self.roots.get(name.bucket);
-        table_roots(name.key)
-            .filter(|root| known.is_none_or(|roots| !roots.contains_key(*root)))
-            .map(str::to_owned)
-            .collect()
+    /// The likeliest root of a file's table that has not been checked yet.
+    pub(crate) fn undecided_root<'a>(&self, name: NameRef<'a>) -> Option<&'a str> {
+        likely_roots(name.key).into_iter().find(|root| !self.knows_root(name.bucket, root))
     }
 
     /// Whether a root is known to be a table's.
@@ -367,13 +362,14 @@ fn concerns_root(purged: &PurgeScope, root: &str) -> bool {
     match purged {
         PurgeScope::Bucket => true,
         PurgeScope::Key(key) => {
-            table_root_of_metadata(key) == Some(root) || table_roots(key).any(|known| known == root)
+            root_shown_by(key) == Some(root) || likely_roots(key).contains(&root)
         }
         PurgeScope::Prefix(prefix) => {
             root.starts_with(prefix)
                 || prefix.strip_prefix(root).is_some_and(|rest| {
-                    ["metadata/", "data/"]
+                    METADATA_FOLDERS
                         .iter()
+                        .chain(&["data/"])
                         .any(|folder| rest.starts_with(folder) || folder.starts_with(rest))
                 })
         }
@@ -416,11 +412,15 @@ mod tests {
     fn judge(globs: &[&str]) -> FreshnessJudge {
         FreshnessJudge::new(FreshnessRules {
             mutable_ttl: Duration::from_secs(5),
+            pinned_time: Duration::ZERO,
             stale_if_error: Duration::ZERO,
             immutable_globs: globs.iter().map(|glob| Glob::new(glob)).collect(),
             watches_catalogs: true,
         })
     }
+
+    const DATA_FILE: &str = "db/t/data/6f1c2e0a-3b4d-4c5e-8f90-a1b2c3d4e5f6.parquet";
+    const MANIFEST: &str = "db/t/metadata/6f1c2e0a-3b4d-4c5e-8f90-a1b2c3d4e5f6-m0.avro";
 
     fn name(key: &str) -> NameRef<'_> {
         NameRef { bucket: "lake", key }
@@ -429,12 +429,13 @@ mod tests {
     #[test]
     fn a_data_file_is_immutable_once_its_table_was_seen() {
         let mut judge = judge(&[]);
-        let file = name("db/t/data/x.parquet");
+        let file = name(DATA_FILE);
         assert_eq!(judge.mutability(file), Mutability::Undecided);
-        assert_eq!(judge.undecided_roots(file), ["db/t/"]);
+        assert_eq!(judge.undecided_root(file), Some("db/t/"));
         assert!(judge.note_root("lake", "db/t/", true));
         assert!(!judge.note_root("lake", "db/t/", true), "twice is no news");
         assert_eq!(judge.mutability(file), Mutability::Immutable);
+        assert_eq!(judge.mutability(name("db/t/data/prices.parquet")), Mutability::Mutable);
         assert_eq!(
             judge.mutability(NameRef { bucket: "other", key: file.key }),
             Mutability::Undecided
@@ -444,12 +445,12 @@ mod tests {
     #[test]
     fn files_are_mutable_until_their_folder_becomes_a_table() {
         let mut judge = judge(&[]);
-        let file = name("logs/data/x");
-        judge.note_root("lake", "logs/", false);
+        let file = name(DATA_FILE);
+        judge.note_root("lake", "db/t/", false);
         assert_eq!(judge.mutability(file), Mutability::Mutable);
-        assert!(judge.note_root("lake", "logs/", true), "a table that appears is news");
+        assert!(judge.note_root("lake", "db/t/", true), "a table that appears is news");
         assert_eq!(judge.mutability(file), Mutability::Immutable);
-        judge.note_root("lake", "logs/", false);
+        judge.note_root("lake", "db/t/", false);
         assert_eq!(judge.mutability(file), Mutability::Immutable, "a table stays one");
     }
 
@@ -459,9 +460,9 @@ mod tests {
         let noted =
             (0..20_000).filter(|it| judge.note_root("lake", &format!("{it:01000}/"), false));
         assert_eq!(noted.count(), ROOT_BYTES_MAX.div_ceil(1001 + ROOT_OVERHEAD_BYTES));
-        assert_eq!(judge.mutability(name("db/t/data/x")), Mutability::Mutable);
+        assert_eq!(judge.mutability(name(DATA_FILE)), Mutability::Mutable);
         assert!(judge.note_root("lake", "db/t/", true));
-        assert_eq!(judge.mutability(name("db/t/data/x")), Mutability::Immutable);
+        assert_eq!(judge.mutability(name(DATA_FILE)), Mutability::Immutable);
         assert_eq!(judge.root_bytes, [0, root_bytes("db/t/")]);
     }
 
@@ -503,10 +504,9 @@ mod tests {
     fn recovered_files_stay_immutable_unless_the_rules_or_the_table_changed() {
         let mut before = judge(&["lake/archive/**"]);
         before.note_root("lake", "db/t/", true);
-        let [metadata, file, archived] =
-            ["db/t/metadata/a.avro", "db/t/data/a.parquet", "archive/data/a"].map(name);
+        let [metadata, file, archived] = [MANIFEST, DATA_FILE, "archive/data/a"].map(name);
         let vouchers = [metadata, file, archived].map(|name| before.voucher(name));
-        assert_eq!(vouchers, [Voucher::Rule, Voucher::Table, Voucher::Rule]);
+        assert_eq!(vouchers, [Voucher::Table, Voucher::Table, Voucher::Rule]);
         let mut after = judge(&[]);
         assert!(after.still_believes(metadata, Voucher::Rule));
         assert!(after.still_believes(file, Voucher::Table));
@@ -547,12 +547,13 @@ mod tests {
     fn unlisted_files_in_a_fully_known_table_are_mutable() {
         let mut judge = judge(&["lake/db/t/data/always"]);
         judge.note_root("lake", "db/t/", true);
-        let files = ["db/t/data/x.parquet", "db/t/metadata/a.avro", "db/t2/metadata/a.avro"];
+        judge.note_root("lake", "db/t2/", true);
+        let files = [DATA_FILE, MANIFEST, &MANIFEST.replace("/t/", "/t2/")];
         let immutable = |judge: &FreshnessJudge| {
             files.map(|file| judge.mutability(name(file)) == Mutability::Immutable)
         };
         assert_eq!(immutable(&judge), [true; 3]);
-        let mut whole = vouchers(&["db/t/metadata/a.avro"], true);
+        let mut whole = vouchers(&[MANIFEST], true);
         whole.roots = Arc::new(TableRoots::new([("lake".into(), "db/t/".into())]));
         judge.take_vouchers(whole);
         assert_eq!(immutable(&judge), [false, true, true]);
@@ -572,10 +573,8 @@ mod tests {
             assert_eq!(judge.mutability(name(&key)), Mutability::Immutable, "{file}");
             assert_eq!(judge.voucher(name(&key)), Voucher::Catalog, "{file}");
         }
-        for file in ["v1-6f1c2e0a.metadata.json", "00001-a.metadata.json", "v1.avro"] {
-            let key = format!("db/t/metadata/{file}");
-            assert_eq!(judge.mutability(name(&key)), Mutability::Immutable, "{file}");
-        }
+        let key = MANIFEST.replace("-m0.avro", ".metadata.json");
+        assert_eq!(judge.mutability(name(&key)), Mutability::Immutable);
     }
 
     #[test]
@@ -596,7 +595,7 @@ mod tests {
 
     #[test]
     fn a_mutable_object_is_fresh_for_its_ttl() {
-        let judge = judge(&[]);
+        let judge = judge(&["lake/metadata/*"]);
         let until = judge.freshness(name("a"), Monotonic(7));
         assert_eq!(until, Freshness::Until(Monotonic(5_000_000_007)));
         assert_eq!(judge.freshness(name("metadata/a.avro"), Monotonic(7)), Freshness::Immutable);

@@ -3,7 +3,6 @@
 //! A mapping is replaced as a whole and never changed in place. `table` stores those of one home shard, `learned`
 //! builds one from an origin response, and `part` caches the positions of a multipart object's parts.
 
-mod activity;
 mod delta;
 mod entry;
 mod learned;
@@ -14,7 +13,6 @@ mod readers;
 mod table;
 mod transition;
 
-pub(crate) use activity::Activity;
 pub(crate) use entry::{Basis, CheckpointNumber, Entry, Freshness};
 pub use learned::content_range;
 pub(crate) use learned::{Asked, Learned, OBJECT_BYTES_MAX, Subject, learn, strong_etag};

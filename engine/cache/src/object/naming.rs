@@ -1,12 +1,18 @@
-//! Classifies keys by Iceberg's naming conventions (docs/SEMANTICS.md): whether a file can change, and which store
-//! holds it. These are pure functions; `freshness` adds information from the origin and the catalogs.
+//! Classifies keys by the naming conventions of Iceberg and Delta Lake (docs/SEMANTICS.md): whether a file is written
+//! only once, and which store holds it. These are pure functions; `freshness` adds what the origin and the catalogs say.
+
+/// The folders under a table's root that hold its metadata.
+pub(crate) const METADATA_FOLDERS: [&str; 2] = ["metadata/", DELTA_LOG];
+const DELTA_LOG: &str = "_delta_log/";
+/// The endings of tables' files, apart from Iceberg's table metadata. Delta Lake's deletion vectors end in `.bin`.
+const TABLE_FILE_ENDINGS: [&str; 6] = [".parquet", ".orc", ".avro", ".puffin", ".stats", ".bin"];
 
 /// What a key's name shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NameClass {
-    /// Iceberg metadata: kept in the metadata store, and never rewritten unless it is a `vN.metadata.json`.
+    /// Iceberg metadata, which is kept in the metadata store.
     Metadata,
-    /// Under a `data/` folder: never rewritten if its sibling `metadata/` shows it to be a table's.
+    /// Under a `data/` folder.
     DataFile,
     /// Nothing is known from the name.
     Plain,
@@ -41,14 +47,89 @@ pub fn is_table_metadata(file: &str) -> bool {
         .any(|suffix| file.ends_with(suffix))
 }
 
-/// The table's root, with its slash, if the key is that of a `*.metadata.json` in its `metadata/`.
-pub(crate) fn table_root_of_metadata(key: &str) -> Option<&str> {
-    if !is_table_metadata(key) {
-        return None;
-    }
-    let (folder, _) = key.rsplit_once('/')?;
-    let root = folder.strip_suffix("metadata")?;
+/// The root, with its slash, of the table that this object proves to exist: Iceberg's table metadata or manifest list,
+/// or a file of Delta Lake's log.
+pub(crate) fn root_shown_by(key: &str) -> Option<&str> {
+    let (folder, file) = key.split_at(memchr::memrchr(b'/', key.as_bytes())? + 1);
+    let root = match folder.strip_suffix(DELTA_LOG) {
+        Some(root) if is_delta_log_file(file) => root,
+        _ => folder.strip_suffix("metadata/").filter(|_| is_iceberg_entry_point(file))?,
+    };
     (root.is_empty() || root.ends_with('/')).then_some(root)
+}
+
+/// Commits and checkpoints begin with their version in 20 digits.
+fn is_delta_log_file(file: &str) -> bool {
+    file.get(..20).is_some_and(|version| version.bytes().all(|it| it.is_ascii_digit()))
+}
+
+/// Other programs describe a document `x.csv` in `x.csv.metadata.json`, so the part before the ending must be one of
+/// Iceberg's: a version or an ID.
+fn is_iceberg_entry_point(file: &str) -> bool {
+    let Some((stem, ending)) = file.split_once('.') else { return false };
+    match ending {
+        "metadata.json" | "gz.metadata.json" | "metadata.json.gz" => {
+            let version = stem.strip_prefix('v').unwrap_or(stem);
+            version.starts_with(|it: char| it.is_ascii_digit()) || has_uuid(stem)
+        }
+        "avro" => stem.starts_with("snap-") && has_uuid(stem),
+        _ => false,
+    }
+}
+
+/// Whether the key's last segment is that of a table's file with a generated ID, which no writer uses twice.
+pub(crate) fn has_write_once_name(key: &str) -> bool {
+    let file = key.rsplit_once('/').map_or(key, |(_, file)| file);
+    let is_table_file = TABLE_FILE_ENDINGS.iter().any(|ending| file.ends_with(ending))
+        || (is_table_metadata(file) && is_iceberg_entry_point(file));
+    is_table_file && (has_uuid(file) || has_snowflake_id(file))
+}
+
+fn has_uuid(file: &str) -> bool {
+    const SHAPE: &[u8] = b"00000000-0000-0000-0000-000000000000";
+    let fits = |(byte, shape): (&u8, &u8)| {
+        if *shape == b'-' { *byte == b'-' } else { byte.is_ascii_hexdigit() }
+    };
+    file.as_bytes().windows(SHAPE.len()).any(|window| window.iter().zip(SHAPE).all(fits))
+}
+
+/// As in `snow_A5WYPKGO_2o_APgwTeNOAxg_0_1_002.parquet`: two IDs of 11 characters of Base64 for URLs, and three numbers.
+fn has_snowflake_id(file: &str) -> bool {
+    let Some(rest) = file.strip_prefix("snow_").and_then(|it| it.strip_suffix(".parquet")) else {
+        return false;
+    };
+    let Some((ids, numbers)) = rest.split_at_checked(23) else { return false };
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
+    ids.as_bytes()[11] == b'_'
+        && ids.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_' || it == b'-')
+        && numbers.strip_prefix('_').is_some_and(|it| it.split('_').all(is_number))
+}
+
+/// The folders above a key, with their slashes, from the bucket's top down.
+pub(crate) fn ancestors(key: &str) -> impl Iterator<Item = &str> {
+    [""].into_iter().chain(key.match_indices('/').map(|(slash, _)| &key[..=slash]))
+}
+
+/// The folders that are worth a listing to find out whether a file is a table's, the likeliest first: the parents of
+/// `metadata/` and `data/` for Iceberg, and the folder above the partitions for Delta Lake.
+pub(crate) fn likely_roots(key: &str) -> Vec<&str> {
+    let mut roots: Vec<&str> = table_root(key).into_iter().chain(table_roots(key)).collect();
+    let mut folders: Vec<&str> = ancestors(key).collect();
+    while let [.., parent, folder] = folders[..] {
+        let name = &folder[parent.len()..folder.len() - 1];
+        // Delta Lake's own folders begin with an underscore, and its random prefixes have two characters.
+        if !(name.contains('=') || name.starts_with('_') || name.len() == 2) {
+            break;
+        }
+        folders.pop();
+    }
+    roots.extend(
+        folders
+            .pop()
+            .filter(|it| !METADATA_FOLDERS.iter().chain(&["data/"]).any(|own| it.ends_with(own))),
+    );
+    roots.dedup();
+    roots
 }
 
 /// The roots, with their slashes, of the tables that a key could be a data file of: one for each
@@ -83,11 +164,6 @@ pub(crate) fn table_folder(key: &str) -> Option<(&str, &str)> {
     }
     let root = table_root(key)?;
     Some((root, &key[..=root.len() + key[root.len()..].find('/')?]))
-}
-
-/// The prefix whose listing tells whether `root` is a table's.
-pub(crate) fn metadata_prefix(root: &str) -> String {
-    format!("{root}metadata/")
 }
 
 #[cfg(test)]
@@ -151,11 +227,55 @@ mod tests {
         }
     }
 
+    const ID: &str = "6f1c2e0a-3b4d-4c5e-8f90-a1b2c3d4e5f6";
+
     #[test]
-    fn a_metadata_json_names_its_table() {
-        assert_eq!(table_root_of_metadata("db/t/metadata/v1.metadata.json"), Some("db/t/"));
-        assert_eq!(table_root_of_metadata("metadata/v1.metadata.json"), Some(""));
-        assert_eq!(table_root_of_metadata("db/xmetadata/v1.metadata.json"), None);
-        assert_eq!(table_root_of_metadata("db/t/metadata/snap-1.avro"), None);
+    fn only_a_table_formats_own_files_show_a_root() {
+        for (key, root) in [
+            ("db/t/metadata/v1.metadata.json", Some("db/t/")),
+            ("metadata/00001-ID.gz.metadata.json", Some("")),
+            ("db/t/metadata/snap-1-1-ID.avro", Some("db/t/")),
+            ("sales/_delta_log/00000000000000000010.checkpoint.parquet", Some("sales/")),
+            ("sales/_delta_log/notes.json", None),
+            ("db/xmetadata/v1.metadata.json", None),
+            ("db/t/metadata/ID-m0.avro", None),
+            ("docs/metadata/prices.csv.metadata.json", None),
+            ("docs/metadata/ID.pdf.metadata.json", None),
+        ] {
+            assert_eq!(root_shown_by(&key.replace("ID", ID)), root, "{key}");
+        }
+    }
+
+    #[test]
+    fn a_write_once_name_is_a_table_files_with_a_generated_id() {
+        for (key, is_write_once) in [
+            ("t/data/p=1/00000-0-ID-00001.parquet", true),
+            ("t/part-00000-ID-c000.snappy.parquet", true),
+            ("t/deletion_vector_ID.bin", true),
+            ("t/metadata/00001-ID.metadata.json", true),
+            ("t/data/snow_A5WYPKGO_2o_APgwTeNOAxg_0_1_002.parquet", true),
+            ("t/data/snow_depth_by_station_in_cm_2024_01.parquet", false),
+            ("t/data/ID/part-0.parquet", false),
+            ("t/data/ID.csv", false),
+            ("t/metadata/ID.pdf.metadata.json", false),
+            ("t/metadata/v1.metadata.json", false),
+            ("t/metadata/accounts.avro", false),
+        ] {
+            assert_eq!(has_write_once_name(&key.replace("ID", ID)), is_write_once, "{key}");
+        }
+    }
+
+    #[test]
+    fn likely_roots_are_above_the_formats_folders() {
+        for (key, roots) in [
+            ("db/t/data/p=1/x", &["db/t/"][..]),
+            ("db/t/metadata/x", &["db/t/"]),
+            ("sales/day=1/_change_data/x", &["sales/"]),
+            ("sales/aZ/x", &["sales/"]),
+            ("data/sales/x", &["", "data/sales/"]),
+            ("x", &[""]),
+        ] {
+            assert_eq!(likely_roots(key), roots, "{key}");
+        }
     }
 }

@@ -1,23 +1,17 @@
 //! How a home withdraws the replicas of its mappings without a message. Each replica holds [`Stamp`]s of counters that
 //! only the home increments, and is void once one has moved. The home increments before it replies to a write, so every
-//! request that follows the write's response sees the increment. Readers hardly ever store, so the cache line stays shared.
+//! request that follows the write's response sees the increment. Readers never store, so the cache line stays shared.
 
 use std::cell::{Ref, RefCell, RefMut};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use nilas_base::Monotonic;
-
-/// How exact the time of the last read is. Each update takes the cache line from all other shards.
-const READ_TIME_STEP_NANOS: u64 = 20_000_000;
-
 /// Alone in its cache line, which therefore seldom changes.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct Counter {
     revocations: AtomicU64,
-    last_read: AtomicU64,
 }
 
 /// Issues stamps and revokes them, at the latest when it is dropped.
@@ -36,11 +30,6 @@ impl Revoker {
     pub(crate) fn revoke(&self) {
         // There is one writer, so this needs no locked instruction.
         self.0.revocations.store(self.0.revocations.load(Ordering::Relaxed) + 1, Ordering::Release);
-    }
-
-    /// About the latest time that was passed to [`Stamp::note_read`].
-    pub(crate) fn last_read(&self) -> Monotonic {
-        Monotonic(self.0.last_read.load(Ordering::Relaxed))
     }
 
     /// Whether any shard still holds one of its stamps.
@@ -63,13 +52,6 @@ pub(crate) struct Stamp {
 }
 
 impl Stamp {
-    /// Reports a read of a replica to the home shard.
-    pub(crate) fn note_read(&self, now: Monotonic) {
-        if now.0 >= self.counter.last_read.load(Ordering::Relaxed) + READ_TIME_STEP_NANOS {
-            self.counter.last_read.store(now.0, Ordering::Relaxed);
-        }
-    }
-
     pub(crate) fn is_current(&self) -> bool {
         self.counter.revocations.load(Ordering::Acquire) == self.issued
     }

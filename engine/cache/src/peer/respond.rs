@@ -12,7 +12,7 @@ use nilas_origin::{OriginAnswer, Signer};
 use nilas_shards::store::{Leases, leased_bytes};
 
 use super::serve::Responder;
-use crate::call::{BlockWant, Call, Found, OpenAnswer, OpenWant, ReadAnswer, Requester};
+use crate::call::{BlockWant, Call, EtagHash, Found, OpenAnswer, OpenWant, ReadAnswer, Requester};
 use crate::cluster::client::{range_of, span_of};
 use crate::home::open::{self, FIRST_BODY_BYTES_MAX};
 use crate::home::residency;
@@ -148,7 +148,8 @@ impl Serving<'_> {
     /// Opening the object checks that the identity may read it. If the versions differ, this node's may be the older.
     async fn fill(&self, request: &Fill) -> Result<(), Failure> {
         for requester in [Requester::Peer, Requester::DoubtingPeer] {
-            let want = self.want(requester);
+            let pinned = Some(EtagHash::of(request.tag.as_bytes()));
+            let want = OpenWant { pinned, ..self.want(requester) };
             let OpenAnswer::Found(found) =
                 open::open(self.shard, self.name, want, &self.signer).await
             else {

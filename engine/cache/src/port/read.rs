@@ -347,6 +347,7 @@ pub(crate) async fn read(
         tail_start: what.tail_start,
         is_own: true,
         requester,
+        pinned: None,
     };
     let reader = Reader { uses, requester, is_own: true, signer: &Signer::Node };
     for _ in 0..RESTARTS_MAX {

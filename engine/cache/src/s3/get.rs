@@ -28,12 +28,12 @@ use nilas_net::range::{RangeForm, Resolved};
 use nilas_net::{Code, S3Error};
 use nilas_origin::{OriginAnswer, OriginError, Signer};
 
-use crate::call::{Found, OpenAnswer, OpenWant, Requester};
+use crate::call::{EtagHash, Found, OpenAnswer, OpenWant, Requester};
 use crate::home::open;
 use crate::metrics::{Failure, Tier};
 use crate::object::identity::NameRef;
 use crate::object::mapping::{Mapping, Part, PartAsked};
-use crate::object::naming::table_root_of_metadata;
+use crate::object::naming::root_shown_by;
 use crate::s3::client::Client;
 use crate::s3::request::{Next, Request};
 use crate::s3::{answer, relay};
@@ -152,6 +152,10 @@ fn want_of(
         tail_start: None,
         is_own: false,
         requester: Requester::Local,
+        pinned: Conditions::of(request.head)
+            .if_match()
+            .filter(|_| range != RangeForm::Absent)
+            .map(EtagHash::of),
     }
 }
 
@@ -239,10 +243,9 @@ async fn fail(
     Served::Done(answer::fail(shard, client, request, error, request.next(shard)).await)
 }
 
-/// After a read of table metadata, registers the table's root, so that files under its `data/` are recognised as table
-/// data.
+/// After a read of table metadata, registers the table's root, so that the files under it are recognised.
 fn note_table(shard: &Rc<Shard>, name: NameRef<'_>) {
-    if let Some(root) = table_root_of_metadata(name.key) {
+    if let Some(root) = root_shown_by(name.key) {
         let is_known = shard.home.judge.borrow().knows_table(name.bucket, root);
         if !is_known {
             let (shard, bucket, root) = (Rc::clone(shard), name.bucket.to_owned(), root.to_owned());

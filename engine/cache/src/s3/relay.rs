@@ -181,7 +181,7 @@ async fn forget_refused(shard: &Rc<Shard>, request: &Request<'_>, outcome: &Outc
     }
     match request.signer(shard).identity() {
         Some(identity) if is_denied => invalidate::refuse(shard, name, identity).await,
-        None if is_denied && !shard.access.has_one_identity() => {}
+        None if is_denied => {}
         _ => {
             let read = Write { id: WriteId(request.id.0), touched: Touched::Key(name) };
             invalidate::announce(shard, &read, Stage::Settled).await;

@@ -16,6 +16,9 @@ use crate::item::Item;
 use crate::typed::Choice;
 use crate::{DiskDevice, Settings};
 
+/// Long enough for the ranges that follow the opening of a file.
+const PINNED_TIME: Duration = Duration::from_secs(5);
+
 section! {
     /// Budgets are for the whole node; each shard gets an equal share.
     #[derive(Clone, Debug)]
@@ -32,14 +35,15 @@ section! {
             "Size of a cache block. Changing it empties the disk cache.");
         eviction: EvictionKind = key(Kind::Choice(EvictionKind::NAMES), Some(EvictionKind::DEFAULT.name()),
             "The eviction policy of the memory cache.");
-        mutable_ttl: Duration = key(Kind::Duration { min_ns: 0, max_ns: DAY }, Some("5s"),
-            "How long a mutable object is served without revalidation at the origin. 0s: always revalidate.");
+        mutable_ttl: Duration = key(Kind::Duration { min_ns: 0, max_ns: DAY }, Some("0s"),
+            "How long a mutable object is served without revalidation at the origin. 0s: always revalidate. If it is not set, \
+             a range whose If-Match names the cached version is served for 5 s.");
         authorisation_ttl: Duration = key(Kind::Duration { min_ns: 0, max_ns: DAY }, Some("5m"),
-            "How long the origin's permission for one identity to read an immutable object is cached. It has no effect if \
-             all credentials use the same origin identity.");
-        table_checks: TableChecks = key(TableChecks::KIND, Some("vended"),
+            "How long the origin's permission for a client's own identity to read an immutable object is cached, and how long a \
+             file that is immutable only by its name is served without confirmation.");
+        table_checks: TableChecks = key(TableChecks::KIND, Some("none"),
             "For which keys the origin's permission for one file of a table stands for the others. vended: those that a \
-             catalog vended for that table through the proxy. all: every key. none: each object is checked.");
+             catalog vended for that table through the proxy. all: every key. none: each object is checked. The other two ignore rules for single files and partitions.");
         ambiguous_write_hold: Duration = key(TIMEOUT, Some("15m"),
             "How long every read of a key goes to the origin after a write with an unknown outcome, which may still \
              complete.");
@@ -50,12 +54,17 @@ section! {
              Iceberg metadata and data files are: Parquet, ORC, Avro and Puffin files, and all keys under a `data/` folder.")
             .different_when_unset();
         prefetch: bool = key(Kind::Boolean, Some("true"),
-            "Whether the node reads ahead of Parquet scans and block devices, and revalidates keys in use before they expire.");
+            "Whether the node reads ahead of Parquet scans and block devices.");
         immutable_globs: Vec<Glob> = key(Kind::Globs, Some(""),
-            "Patterns of bucket/key for objects that never change, in addition to recognised Iceberg files. `*` stops at \
+            "Patterns of bucket/key for objects that never change, in addition to recognised table files. `*` stops at \
              a slash; `lake/raw/**` also matches nested keys.");
     }
     computed {
+        /// How long a range whose `If-Match` names the cached version is served without revalidation.
+        pinned_time: Duration = match settings.is_set(cache::mutable_ttl) {
+            true => Duration::ZERO,
+            false => PINNED_TIME.min(settings.read(cache::authorisation_ttl)),
+        };
         write_allocate_is_default: bool = !settings.is_set(cache::write_allocate);
     }
 }

@@ -12,9 +12,9 @@ use nilas_base::{Clock, Rng, ShardId};
 use nilas_block::Blocks;
 use nilas_cache::call::Call;
 use nilas_cache::cluster::{Cluster, ShardCluster};
+use nilas_cache::home::HomeSetup;
 use nilas_cache::home::replica::HOT_READS_MIN;
 use nilas_cache::home::written::WRITTEN_MAX;
-use nilas_cache::home::{HomeSetup, open};
 use nilas_cache::metrics::{Resource, ShardCounters};
 use nilas_cache::object::freshness::FreshnessRules;
 use nilas_cache::object::identity::{Digest16, Geometry};
@@ -394,7 +394,7 @@ impl Plan {
             (Resource::ExchangeCalls, calls),
             // Each is a call of some shard to this one.
             (Resource::WaitingReads, calls),
-            (Resource::Flights, calls + (WRITTEN_MAX + open::REFRESHES_MAX) as u64),
+            (Resource::Flights, calls + WRITTEN_MAX as u64),
         ] {
             counters.ceiling(resource, ceiling);
         }
@@ -414,6 +414,7 @@ fn settings(config: &Config) -> NodeSettings {
         public_globs: config.buckets.public.clone(),
         freshness: FreshnessRules {
             mutable_ttl: config.cache.mutable_ttl,
+            pinned_time: config.cache.pinned_time,
             stale_if_error: config.cache.stale_if_error,
             immutable_globs: config.cache.immutable_globs.clone(),
             watches_catalogs: !config.catalogs.is_empty(),

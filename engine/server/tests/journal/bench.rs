@@ -342,6 +342,7 @@ impl Bench {
             tail_start,
             is_own: tail_start.is_some(),
             requester: Requester::Local,
+            pinned: None,
         };
         open::find(self.home(key), name(key), &want, &Signer::Node).map(|found| found.mapping)
     }

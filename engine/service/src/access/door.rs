@@ -123,11 +123,6 @@ impl AccessView {
     pub fn signer_with_terms(&self, signer: &Signer, terms: Terms<'_>) -> Option<Signer> {
         self.terms.borrow_mut().signer(signer, terms)
     }
-
-    /// See [`Roster::has_one_identity`].
-    pub fn has_one_identity(&self) -> bool {
-        self.current().has_one_identity()
-    }
 }
 
 #[cfg(test)]

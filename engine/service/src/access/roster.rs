@@ -155,7 +155,6 @@ pub struct Roster {
     pub anonymous: Unproven,
     /// What is done with those that bear one of version 2.
     pub sigv2: Unproven,
-    has_one_identity: bool,
 }
 
 impl Roster {
@@ -165,19 +164,8 @@ impl Roster {
         for (index, grant) in grants.iter().enumerate() {
             by_access_key.entry(grant.access_key.clone()).or_insert(index);
         }
-        let has_one_identity = anonymous == Unproven::Deny
-            && grants.windows(2).all(|pair| {
-                pair[0].signer.identity().is_some()
-                    && pair[0].signer.identity() == pair[1].signer.identity()
-            });
         let grants = grants.into_iter().map(Arc::new).collect();
-        Roster { grants, by_access_key, anonymous, sigv2, has_one_identity }
-    }
-
-    /// The same beside readers of public buckets or holders of scoped credentials, for whom the origin is asked as the node.
-    pub fn with_public_readers(mut self) -> Roster {
-        self.has_one_identity &= self.grants.iter().all(|grant| grant.signer == Signer::Node);
-        self
+        Roster { grants, by_access_key, anonymous, sigv2 }
     }
 
     /// The credential at this place.
@@ -190,22 +178,15 @@ impl Roster {
         &self.grants
     }
 
-    /// Whether everybody is the same identity at the origin, so that what it showed to one it would
-    /// show to all.
-    pub fn has_one_identity(&self) -> bool {
-        self.has_one_identity
+    /// Whether a configured client, or an anonymous one, has another identity at the origin than the node.
+    pub fn has_other_identities(&self) -> bool {
+        self.anonymous != Unproven::Deny
+            || self.grants.iter().any(|grant| grant.signer != Signer::Node)
     }
 
     /// Whether a credential that signs as `signer` may read an object, or a whole folder if `key` ends with a slash.
     pub fn allows_read_as(&self, signer: &Signer, bucket: &str, key: &str) -> bool {
         self.grants.iter().any(|it| it.signer == *signer && it.allows(bucket, key, Mode::ReadOnly))
-    }
-
-    /// Whether a signer, its terms aside, is the identity of the first credential, or the node's own without one.
-    pub fn is_first_identity(&self, signer: &Signer) -> bool {
-        let first = self.grants.first().map_or(&Signer::Node, |grant| &grant.signer);
-        let signer = signer.without_terms();
-        signer == first || signer.identity() == first.identity()
     }
 }
 
@@ -253,15 +234,14 @@ mod tests {
     }
 
     #[test]
-    fn one_identity_is_one_only_if_nobody_can_be_another() {
+    fn own_keys_and_anonymous_clients_are_other_identities() {
         let of = |signers: &[Signer], anonymous| {
             let grants = signers.iter().map(|signer| grant("a", signer.clone())).collect();
-            Roster::new(grants, anonymous, Unproven::Deny).has_one_identity()
+            Roster::new(grants, anonymous, Unproven::Deny).has_other_identities()
         };
-        assert!(of(&[Signer::Node, Signer::Node], Unproven::Deny));
-        assert!(of(&[key("x"), key("x")], Unproven::Deny));
-        assert!(!of(&[Signer::Node, key("x")], Unproven::Deny));
-        assert!(!of(&[key("x"), key("y")], Unproven::Deny));
-        assert!(!of(&[Signer::Node], Unproven::Relay));
+        assert!(!of(&[Signer::Node, Signer::Node], Unproven::Deny));
+        assert!(of(&[key("x")], Unproven::Deny));
+        assert!(of(&[Signer::Node, key("x")], Unproven::Deny));
+        assert!(of(&[Signer::Node], Unproven::Relay));
     }
 }

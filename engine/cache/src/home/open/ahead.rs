@@ -146,7 +146,11 @@ pub(crate) fn note(
     {
         entry.note_read_ahead(arrival.at, until);
     }
-    if let Some(ahead) = ahead {
+    // If the reader's next request asks the origin anyway, it can fetch its own bytes.
+    if let Some(ahead) = ahead
+        && (want.pinned.is_some()
+            || shard.home.judge.borrow().may_share(mapping.name.as_ref().as_ref()))
+    {
         fill::prepare_all(shard, mapping, signer, ahead);
     }
 }

@@ -67,7 +67,7 @@ fn apply_permit(shard: &Shard, call: &OpenCall, may_queue: bool) -> Standing {
     let mapping = match shard.home.mappings.borrow().entry(name) {
         Some(entry) if entry.freshness == Freshness::Immutable && !is_void(shard, &entry) => {
             // A reader that has waited may have got permission from another read of the same object.
-            if is_allowed(shard, &entry, &call.signer, now) {
+            if is_allowed(&entry, &call.signer, now) {
                 return if may_queue { Standing::Alone } else { Standing::Allowed(now) };
             }
             Arc::clone(&entry.mapping)
@@ -79,7 +79,7 @@ fn apply_permit(shard: &Shard, call: &OpenCall, may_queue: bool) -> Standing {
     let may_queue = may_queue && is_owner && !call.want.is_own;
     let standing = shard.home.root_checks.permits.consult(id, (now, rules), may_queue);
     if let Standing::Allowed(until) = standing {
-        shard.home.mappings.borrow_mut().allow(&mapping, identity, until);
+        shard.home.mappings.borrow_mut().allow(&mapping, identity, until, now);
     }
     standing
 }

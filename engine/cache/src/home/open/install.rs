@@ -3,27 +3,55 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nilas_base::Monotonic;
 use nilas_origin::{OriginAnswer, Signer};
 
-use super::lookup::is_foreign;
+use super::lookup::pinned_since;
 use super::peer::PeerLease;
-use super::{Asking, by_table, refresh, table, torn};
+use super::{Asking, by_table, table, torn};
 use crate::home::{invalidate, persist};
 use crate::metrics::Tier;
 use crate::mutation::Mutation;
 use crate::object::epoch::Moment;
+use crate::object::freshness::Mutability;
 use crate::object::identity::HomeHash;
-use crate::object::mapping::{Activity, Basis, Entry, Freshness, Mapping};
+use crate::object::mapping::{Basis, Entry, Freshness, Mapping};
 use crate::shard::Shard;
 use crate::source::is_missing;
 
+/// How much of the object a response has shown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Shown {
+    /// Only that the ETag is unchanged: a 304.
+    Etag,
+    Headers,
+    /// Its headers and some of its bytes.
+    Bytes,
+}
+
+/// Whether only a response with bytes shows that this identity may read the object. S3 checks the permission to use a
+/// KMS key for a GET, but not for a HEAD.
+pub(super) fn needs_decryption(mapping: &Mapping, signer: &Signer) -> bool {
+    const KMS_LINE: &[u8] = b"x-amz-server-side-encryption: aws:kms";
+    *signer.without_terms() != Signer::Node
+        && mapping.length > 0
+        && memchr::memmem::find(&mapping.headers, KMS_LINE).is_some()
+}
+
 /// Installs the mapping from a response, and records the identity as authorised.
-pub(super) fn learn(shard: &Rc<Shard>, mapping: &Arc<Mapping>, asking: Asking<'_>) {
+pub(super) fn learn(shard: &Rc<Shard>, mapping: &Arc<Mapping>, asking: Asking<'_>, shown: Shown) {
     let Asking { hash, moment, signer, lease, .. } = asking;
     let name = mapping.name.as_ref().as_ref();
-    let was_journaled =
-        shard.home.mappings.borrow_mut().peek(name).is_some_and(|it| it.journaled.is_some());
+    let old =
+        shard.home.mappings.borrow().entry(name).map(|it| (it.journaled.is_some(), it.confirm_by));
+    let (was_journaled, confirm_by) = old.unwrap_or((false, Monotonic(0)));
     let Some(freshness) = install_leased(shard, mapping, moment, signer, lease) else { return };
+    // A 304 does not confirm the headers.
+    if shown == Shown::Etag
+        && let Some(entry) = shard.home.mappings.borrow_mut().peek(name)
+    {
+        entry.confirm_by = confirm_by;
+    }
     if let Some(local) = shard.cluster.as_deref().filter(|_| asking.is_doubted) {
         local.clear_doubt(hash);
     }
@@ -32,26 +60,23 @@ pub(super) fn learn(shard: &Rc<Shard>, mapping: &Arc<Mapping>, asking: Asking<'_
     {
         entry.basis = Basis::Confirmed;
     }
-    // A mapping from a peer is refreshed by that peer.
-    if let (Freshness::Until(expires), None) = (freshness, lease) {
-        refresh::schedule(shard, &mapping.name, signer, expires);
-    }
     if was_journaled && freshness != Freshness::Immutable {
         // The journal still has the object as immutable, and a restart would bring that version back.
         let home = Rc::clone(shard);
         shard.spawn(async move { invalidate::gone_here(&home, hash).await });
     }
-    if shard.access.has_one_identity() && !signer.is_isolated() && !is_foreign(shard, signer) {
+    if *signer == Signer::Node || (shown != Shown::Bytes && needs_decryption(mapping, signer)) {
         return;
     }
+    let now = shard.reactor.clock().now();
     let until = match freshness {
-        Freshness::Immutable => shard.reactor.clock().now().after(shard.settings.authorisation_ttl),
+        Freshness::Immutable => now.after(shard.settings.authorisation_ttl),
         Freshness::Until(until) => until,
         Freshness::Never => return,
     };
     if let Some(identity) = signer.identity() {
         let until = lease.map_or(until, |lease| until.min(lease.allowed_until));
-        shard.home.mappings.borrow_mut().allow(mapping, identity, until);
+        shard.home.mappings.borrow_mut().allow(mapping, identity, until, pinned_since(shard, now));
         if freshness == Freshness::Immutable {
             by_table::allow(shard, name, identity, until);
         }
@@ -65,11 +90,6 @@ pub(super) async fn note_refusal(shard: &Shard, asking: Asking<'_>, answer: &Ori
         by_table::refuse(shard, name, identity);
     }
     let is_gone = match asking.signer.identity() {
-        // The denial does not affect the identity that this node's own clients share.
-        Some(identity) if answer.is_denied() && is_foreign(shard, asking.signer) => {
-            shard.home.mappings.borrow_mut().refuse(name, identity);
-            false
-        }
         Some(identity) if answer.is_denied() => invalidate::refuse_here(shard, name, identity),
         _ if answer.is_denied() || is_missing(answer.status) => {
             invalidate::forget(shard, name);
@@ -108,8 +128,17 @@ fn install_leased(
         return None;
     }
     let now = shard.reactor.clock().now();
+    let is_undecided = shard.home.judge.borrow().mutability(name) == Mutability::Undecided;
+    // The roots are not journaled, so a recovered file keeps its class until its root has been checked again.
+    let was_immutable = || {
+        let mappings = shard.home.mappings.borrow();
+        mappings.entry(name).is_some_and(|old| {
+            old.freshness == Freshness::Immutable && old.mapping.version == mapping.version
+        })
+    };
     let freshness = match shard.is_held(name, hash) {
         true => Freshness::Never,
+        false if is_undecided && was_immutable() => Freshness::Immutable,
         false => shard.home.judge.borrow().freshness(name, now),
     };
     let freshness = match freshness {
@@ -118,9 +147,17 @@ fn install_leased(
         }
         _ => freshness,
     };
-    let freshness = match (freshness, lease.map(|lease| lease.fresh_until)) {
-        (_, Some(None)) => Freshness::Never,
-        (Freshness::Until(own), Some(Some(peers))) => Freshness::Until(own.min(peers)),
+    let freshness = match (freshness, lease) {
+        // The owner has revalidated it for this request, which is enough for a later one that names the version.
+        (Freshness::Until(_), Some(PeerLease { fresh_until: None, until, .. }))
+            if shard.settings.freshness.mutable_ttl.is_zero() =>
+        {
+            Freshness::Until(until)
+        }
+        (_, Some(PeerLease { fresh_until: None, .. })) => Freshness::Never,
+        (Freshness::Until(own), Some(PeerLease { fresh_until: Some(peers), .. })) => {
+            Freshness::Until(own.min(peers))
+        }
         _ => freshness,
     };
     let generation = shard.home.epochs.borrow().bucket_generation(name.bucket);
@@ -130,16 +167,16 @@ fn install_leased(
     };
     let mut mappings = shard.home.mappings.borrow_mut();
     let mut entry = Entry::new(installed, freshness, generation);
-    entry.is_vended_only = signer.is_vended() || signer.pays() || is_foreign(shard, signer);
+    entry.is_foreign = *signer.without_terms() != Signer::Node || signer.pays();
     entry.confirmation = shard.home.epochs.borrow().confirmation();
     entry.lease_until = lease.map_or(entry.lease_until, |lease| lease.until);
-    entry.activity = mappings.entry(name).map_or(Activity::starting(now), |old| old.activity());
+    entry.confirm_by = now.after(shard.settings.authorisation_ttl);
     mappings.install(entry);
     shard.counters.mapping_installed();
     if let Some(entry) = mappings.peek(name) {
         persist::keep(shard, entry);
     }
-    if freshness != Freshness::Immutable {
+    if is_undecided {
         table::check_soon(shard, &mapping.name);
     }
     shard.counters.evicted(Tier::Mapping, mappings.take_evicted());

@@ -2,18 +2,22 @@
 //! conditional request. Nothing here waits.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use nilas_base::Monotonic;
 use nilas_net::peer::Lifetime;
 use nilas_origin::Signer;
 
-use crate::call::{Permit, Validity};
+use crate::call::{EtagHash, Permit, Validity};
 use crate::cluster::millis;
 use crate::home::persist;
 use crate::object::freshness::{Mutability, Verdict};
 use crate::object::identity::{NameRef, ObjectName};
-use crate::object::mapping::{Entry, Freshness, Mapping};
+use crate::object::mapping::{EMPTY_ETAG, Entry, Freshness, Mapping};
 use crate::shard::Shard;
+
+/// How long the result of [`is_declared`] is used at least, so that replicas last even without an `authorisation_ttl`.
+const DECLARED_TIME_MIN: Duration = Duration::from_secs(10);
 
 pub(super) fn authoritative(
     shard: &Shard,
@@ -21,6 +25,20 @@ pub(super) fn authoritative(
     signer: &Signer,
 ) -> Option<Arc<Mapping>> {
     fresh(shard, name, signer, Use::AtOnce)
+}
+
+/// The mapping for a range request that names its version, if the origin has confirmed that version lately. The client
+/// has opened the object before, and wants no other version.
+#[cold]
+pub(super) fn pinned(
+    shard: &Shard,
+    name: NameRef<'_>,
+    signer: &Signer,
+    etag: EtagHash,
+) -> Option<Arc<Mapping>> {
+    let is_named =
+        |it: &Arc<Mapping>| &*it.etag != EMPTY_ETAG && EtagHash::of(it.etag.as_bytes()) == etag;
+    fresh(shard, name, signer, Use::Pinned).filter(is_named)
 }
 
 /// Whether the node's own reads need not revalidate a mapping. They do so for all others, which spares clients the
@@ -34,10 +52,17 @@ pub(super) fn is_settled(shard: &Shard, name: NameRef<'_>) -> bool {
         .is_some_and(|it| shard.home.judge.borrow().is_settled(&it))
 }
 
+/// A mutable object's mapping or authorisation that has expired after this time still serves a [`pinned`] request.
+pub(super) fn pinned_since(shard: &Shard, now: Monotonic) -> Monotonic {
+    Monotonic(now.0.saturating_sub(shard.settings.freshness.pinned_time.as_nanos() as u64))
+}
+
 /// When a mapping is to be used.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Use {
     AtOnce,
+    /// For a request that names the version. The limits of a mutable object are extended by `pinned_time`.
+    Pinned,
     /// Neither the owner node nor the origin has responded.
     InOutage,
 }
@@ -48,26 +73,26 @@ enum Use {
 fn fresh(shard: &Shard, name: NameRef<'_>, signer: &Signer, when: Use) -> Option<Arc<Mapping>> {
     let mut mappings = shard.home.mappings.borrow_mut();
     let entry = mappings.look_up(name)?;
-    let now = shard.reactor.clock().now();
-    match (entry.freshness, when) {
-        (Freshness::Until(until), Use::AtOnce) if until > now => entry.activity.note_read(now),
-        (Freshness::Until(_), Use::AtOnce) => {
-            entry.activity = entry.activity();
-            entry.activity.note_late_read(now, shard.settings.freshness.mutable_ttl);
-        }
-        _ => {}
+    let mut now = shard.reactor.clock().now();
+    if when == Use::Pinned && entry.freshness != Freshness::Immutable {
+        now = pinned_since(shard, now);
     }
     if is_void(shard, entry)
         || shard.is_held(name, entry.mapping.home_hash)
-        || !is_allowed(shard, entry, signer, now)
+        || !is_allowed(entry, signer, now)
         || (shard.cluster.is_some()
-            && (!is_confirmed(shard, entry) || (when == Use::AtOnce && entry.lease_until <= now)))
+            && (!is_confirmed(shard, entry) || (when != Use::InOutage && entry.lease_until <= now)))
     {
         return None;
     }
+    let needs_no_confirmation = |entry: &mut Entry| {
+        entry.confirm_by > now || when == Use::InOutage || is_declared(shard, entry)
+    };
     let is_fresh = match entry.freshness {
-        Freshness::Immutable => true,
-        Freshness::Until(until) => until > now || is_seen_immutable(shard, entry),
+        Freshness::Immutable => needs_no_confirmation(entry),
+        Freshness::Until(until) => {
+            until > now || (is_seen_immutable(shard, entry) && needs_no_confirmation(entry))
+        }
         Freshness::Never => false,
     };
     let is_accepted = is_fresh
@@ -77,6 +102,20 @@ fn fresh(shard: &Shard, name: NameRef<'_>, signer: &Signer, when: Use) -> Option
             Verdict::Contradicted => false,
         };
     is_accepted.then(|| Arc::clone(&entry.mapping))
+}
+
+/// Whether a glob or a catalog says that the object is immutable, so that it needs no confirmation. If so, the next hits
+/// need not ask again.
+#[cold]
+fn is_declared(shard: &Shard, entry: &mut Entry) -> bool {
+    let judge = shard.home.judge.borrow();
+    let is_declared = judge.is_declared(entry.mapping.name.as_ref().as_ref())
+        || (entry.is_hearsay && judge.awaits_catalogs());
+    if is_declared {
+        let time = shard.settings.authorisation_ttl.max(DECLARED_TIME_MIN);
+        entry.confirm_by = shard.reactor.clock().now().after(time);
+    }
+    is_declared
 }
 
 /// Whether this node has been notified of every write through other nodes since it fetched the mapping.
@@ -96,17 +135,21 @@ pub(super) fn needs_new_headers(shard: &Shard, name: NameRef<'_>) -> bool {
 
 /// Whether an expired mapping is revalidated with a plain HEAD, which also shows the headers that have changed while the
 /// ETag has not. A 304 does not, but a conditional GET saves a round trip if the content has changed. So that is kept for
-/// clients that want bytes of an object that was not found unchanged last time. A cluster without a TTL never does so:
-/// there revalidation is all that shows a write through the other side of a split network.
+/// clients that want bytes of an object that was not found unchanged last time, provided that a TTL allows stale headers.
 pub(super) fn is_revalidated_by_head(shard: &Shard, name: NameRef<'_>, wants_body: bool) -> bool {
+    let (now, has_ttl) =
+        (shard.reactor.clock().now(), !shard.settings.freshness.mutable_ttl.is_zero());
     shard.home.mappings.borrow().entry(name).is_some_and(|entry| {
-        let has_expired = match entry.freshness {
-            Freshness::Until(until) => until <= shard.reactor.clock().now(),
-            Freshness::Immutable | Freshness::Never => false,
-        };
-        let is_strict = shard.cluster.is_some() && shard.settings.freshness.mutable_ttl.is_zero();
         entry.mapping.is_in_transition()
-            || (has_expired && (entry.was_unchanged || !wants_body || is_strict))
+            || match entry.freshness {
+                Freshness::Until(until) => {
+                    until <= now && (entry.was_unchanged || !wants_body || !has_ttl)
+                }
+                Freshness::Immutable => {
+                    entry.confirm_by <= now && !shard.home.judge.borrow().is_declared(name)
+                }
+                Freshness::Never => !has_ttl,
+            }
     })
 }
 
@@ -118,7 +161,7 @@ pub(super) fn lifetime(shard: &Shard, mapping: &Mapping, signer: &Signer) -> Lif
     let Some(entry) = mappings.entry(name).filter(|_| is_current) else {
         return Lifetime::default();
     };
-    let allowed = match allowed_until(shard, &entry, signer) {
+    let allowed = match allowed_until(&entry, signer) {
         Some(until) => until.since(now),
         None => shard.settings.authorisation_ttl,
     };
@@ -134,7 +177,7 @@ pub(crate) fn permit(shard: &Shard, name: NameRef<'_>, signer: &Signer) -> Optio
     let (entry, now) = (mappings.look_up(name)?, shard.reactor.clock().now());
     let fresh_until = fresh_until(entry, now);
     let read_ahead_until = Some(entry.read_ahead_until).filter(|until| *until > now);
-    let until = allowed_until(shard, entry, signer).map_or(fresh_until, |it| it.min(fresh_until));
+    let until = allowed_until(entry, signer).map_or(fresh_until, |it| it.min(fresh_until));
     let (entry, rules) = (mappings.stamp(name)?, shard.home.replicas.rules.stamp());
     Some(Permit {
         mapping,
@@ -146,16 +189,16 @@ pub(crate) fn permit(shard: &Shard, name: NameRef<'_>, signer: &Signer) -> Optio
 
 fn fresh_until(entry: &Entry, now: Monotonic) -> Monotonic {
     match entry.freshness {
-        Freshness::Immutable => entry.lease_until,
+        Freshness::Immutable => entry.confirm_by.min(entry.lease_until),
         Freshness::Until(until) => until.min(entry.lease_until),
         Freshness::Never => now,
     }
 }
 
 /// When the authorisation of a signer that is allowed an entry ends; `None` if it needs none.
-fn allowed_until(shard: &Shard, entry: &Entry, signer: &Signer) -> Option<Monotonic> {
+fn allowed_until(entry: &Entry, signer: &Signer) -> Option<Monotonic> {
     let until = signer.identity().and_then(|identity| entry.allows_until(identity));
-    until.filter(|_| !is_shared(shard, entry, signer))
+    until.filter(|_| !is_shared(entry, signer))
 }
 
 /// Marks an object that was cached before its table was recognised as immutable, without waiting for another read. The
@@ -185,28 +228,18 @@ fn is_seen_immutable(shard: &Shard, entry: &mut Entry) -> bool {
 }
 
 /// Whether the signer is authorised to read the entry at `now`.
-pub(super) fn is_allowed(shard: &Shard, entry: &Entry, signer: &Signer, now: Monotonic) -> bool {
-    is_shared(shard, entry, signer)
+pub(super) fn is_allowed(entry: &Entry, signer: &Signer, now: Monotonic) -> bool {
+    is_shared(entry, signer)
         || signer
             .identity()
             .and_then(|identity| entry.allows_until(identity))
             .is_some_and(|until| until > now)
 }
 
-/// Whether an entry needs no authorisation: it was fetched with the one identity that all configured clients have.
-fn is_shared(shard: &Shard, entry: &Entry, signer: &Signer) -> bool {
-    shard.access.has_one_identity()
-        && !signer.is_isolated()
-        && !entry.is_vended_only
-        && !is_foreign(shard, signer)
-}
-
-/// Whether a peer's request has another identity than the one that all of this node's clients have.
-pub(super) fn is_foreign(shard: &Shard, signer: &Signer) -> bool {
-    shard.cluster.is_some() && {
-        let roster = shard.access.current();
-        roster.has_one_identity() && !roster.is_first_identity(signer)
-    }
+/// Whether an entry needs no authorisation: the client acts as the node, whose own key has fetched this version.
+#[inline]
+fn is_shared(entry: &Entry, signer: &Signer) -> bool {
+    matches!(signer, Signer::Node) && !entry.is_foreign
 }
 
 /// Whether the entry's bucket was invalidated, or its key purged by prefix or more widely, since it was fetched.
@@ -236,13 +269,13 @@ pub(super) fn at_hand(shard: &Shard, name: NameRef<'_>, signer: &Signer) -> Opti
     // Only the headers of such an object have expired.
     if matches!(entry.freshness, Freshness::Until(_))
         && entry.mapping.is_in_transition()
-        && is_shared(shard, entry, signer)
+        && is_shared(entry, signer)
         && shard.home.judge.borrow().mutability(name) == Mutability::Immutable
     {
         return Some(Arc::clone(&entry.mapping));
     }
     let until = match (entry.freshness, signer.identity()) {
-        (Freshness::Until(until), _) if is_shared(shard, entry, signer) => until,
+        (Freshness::Until(until), _) if is_shared(entry, signer) => until,
         (Freshness::Until(until), Some(identity)) => until.min(entry.allows_until(identity)?),
         (Freshness::Immutable, Some(identity)) => entry.allows_until(identity)?,
         _ => return None,

@@ -66,11 +66,11 @@ pub(super) async fn ask(
     let subject = client::Subject { name, signer: asking.signer, is_own: asking.want.is_own };
     match route(shard, name, asking.want.requester) {
         Route::Owner(owner) => {
-            // Most known versions are unchanged, and their bytes already here.
-            let has_body = !plan.is_head() && !is_known;
+            // Most known versions are unchanged, so only bytes that are missing here are requested.
+            let has_body = !plan.is_head() && (!is_known || plan.is_part());
             ask_owner(shard, &owner, asking, plan, has_body).await.unwrap_or(Asked::Nothing)
         }
-        Route::Donors(_) if is_known || plan.is_head() => Asked::Nothing,
+        Route::Donors(_) if (is_known && !plan.is_part()) || plan.is_head() => Asked::Nothing,
         Route::Donors(donors) => {
             for donor in &donors {
                 let reply = client::request(shard, donor, subject, Operation::Knows).await;
@@ -98,7 +98,7 @@ async fn ask_owner(
     let open = Open {
         has_body,
         range: plan.range().map(Into::into),
-        is_whole: want.range == RangeForm::Absent,
+        is_whole: want.range == RangeForm::Absent && !plan.is_part(),
         checksums: want.checksums,
         tail_start: want.tail_start,
         revalidate,

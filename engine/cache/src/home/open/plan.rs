@@ -1,6 +1,6 @@
 //! Chooses the origin request that opens an object: the client's range, rounded to whole sectors and limited to about
-//! one block; the first part of a whole object; or a HEAD if only headers are missing. The request has `If-None-Match`
-//! if a version is known.
+//! one block; the first part of a whole object; or a HEAD if only headers are missing. If a version is known, `revalidation`
+//! chooses among these requests.
 
 use nilas_base::ByteRange;
 use nilas_net::range::{RangeForm, Resolved, SingleRange};
@@ -30,6 +30,8 @@ pub(crate) struct Plan {
     if_none_match: Option<Box<str>>,
     /// Whether it is a HEAD in place of a conditional GET.
     replaces_get: bool,
+    /// Whether the range was chosen from the known version. A newer version may be too short for it.
+    is_part: bool,
     /// The store of the object's class.
     pub class: StoreClass,
     /// Whether an error response also applies to the client's own request.
@@ -71,6 +73,7 @@ impl Plan {
             range_is_ours,
             if_none_match,
             replaces_get: false,
+            is_part: false,
             class,
             is_as_asked: head != want.body,
         }
@@ -84,6 +87,7 @@ impl Plan {
             range_is_ours: false,
             if_none_match: None,
             replaces_get: false,
+            is_part: false,
             class: class_of(&name.key),
             is_as_asked: false,
         }
@@ -97,6 +101,16 @@ impl Plan {
     /// As [`Plan::of_headers`], to revalidate a known version.
     pub(super) fn of_revalidation(name: &ObjectName, want: OpenWant) -> Plan {
         Plan { replaces_get: want.body, ..Plan::of_headers(name, want) }
+    }
+
+    /// A GET of a part of a known version, which revalidates that version too.
+    pub(super) fn of_part(name: &ObjectName, part: ByteRange) -> Plan {
+        let range = Some(SingleRange::FromTo { first: part.start, last: part.end - 1 });
+        Plan { head: false, range, is_part: true, is_as_asked: true, ..Plan::of_facts(name) }
+    }
+
+    pub(super) fn is_part(&self) -> bool {
+        self.is_part
     }
 
     /// Whether a conditional GET must follow, because this origin's HEAD does not describe the object.
@@ -130,6 +144,9 @@ impl Plan {
     /// Whether an uncacheable response may be correct and only fail to prove the object's length: a body of unknown
     /// length, or less than the requested range. A HEAD then provides the length, and fills fetch the bytes.
     pub(super) fn needs_head_after(&self, answer: &OriginAnswer, is_own: bool) -> bool {
+        if self.is_part && answer.status == 416 {
+            return true;
+        }
         if self.head || strong_etag(&answer.headers).is_none() {
             return false;
         }

@@ -1,4 +1,4 @@
-//! Finds out in the background whether a `data/` folder belongs to a table, by listing the sibling `metadata/`. Every
+//! Finds out in the background whether a folder is the root of a table, by listing the metadata under it. Every
 //! shard learns the result. No read waits for it: until then, objects under the folder are revalidated as mutable ones.
 //! Each shard has one bounded `queue` of folders and one task that works through it.
 
@@ -48,8 +48,8 @@ pub(crate) fn check_soon(shard: &Rc<Shard>, name: &Arc<ObjectName>) {
     if shard.settings.listing_shards == 0 || judge.mutability(object) != Mutability::Undecided {
         return;
     }
-    let Some(root) = judge.undecided_roots(object).into_iter().next() else { return };
-    let root = NameRef { bucket: object.bucket, key: &root };
+    let Some(root) = judge.undecided_root(object) else { return };
+    let root = NameRef { bucket: object.bucket, key: root };
     if Mutation::ListingHoldsCalls.is_planted() {
         let (checking, root) = (Rc::clone(shard), root.to_name());
         return shard.spawn(async move { check(&checking, root.as_ref().as_ref()).await });
@@ -89,7 +89,7 @@ async fn check(shard: &Shard, root: NameRef<'_>) {
     shard.call(lister, Box::new(Call::DecideRoot(name))).await;
 }
 
-/// Handles [`Call::DecideRoot`]. Lists the root's `metadata/` folder unless the result is already known.
+/// Handles [`Call::DecideRoot`]. Lists the root's metadata unless the result is already known.
 pub(crate) fn serve_decide(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let deciding = Rc::clone(shard);
     shard.spawn(async move {

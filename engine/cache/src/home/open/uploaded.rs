@@ -7,7 +7,7 @@ use std::sync::Arc;
 use nilas_base::Monotonic;
 use nilas_origin::Signer;
 
-use super::{Asking, PeerLease, Plan, Tails, known, learn};
+use super::{Asking, PeerLease, Plan, Shown, Tails, known, learn};
 use crate::call::{FillSource, OpenWant};
 use crate::object::epoch::Moment;
 use crate::object::identity::ObjectName;
@@ -62,6 +62,6 @@ impl Head {
             lease: Some(lease),
             written: None,
         };
-        learn(shard, &mapping, asking);
+        learn(shard, &mapping, asking, Shown::Bytes);
     }
 }

@@ -174,10 +174,7 @@ async fn excess_bytes(shard: &Shard, bytes_max: u64) -> u64 {
 
 /// The length of a mapping's entry; 0 for one that is not journaled.
 fn entry_bytes(shard: &Shard, known: &Known) -> u64 {
-    if known.freshness != Freshness::Immutable
-        || known.is_vended_only
-        || open::is_void(shard, known)
-    {
+    if known.freshness != Freshness::Immutable || known.is_foreign || open::is_void(shard, known) {
         return 0;
     }
     // All vouchers have the same length.

@@ -220,6 +220,8 @@ fn install_one(
     let mut known = Known::new(Arc::new(mapping), freshness, generation);
     known.journaled = (freshness == Freshness::Immutable).then(|| persist.checkpoint.get());
     known.basis = Basis::Recovered;
+    // Releases up to 0.3.0 also journaled what a client's own key had fetched.
+    known.is_foreign = shard.access.current().has_other_identities();
     known.is_hearsay = learnt.voucher == Voucher::Catalog;
     mappings.install_unversioned(known, shard.geometry);
 }

@@ -61,7 +61,6 @@ pub(super) fn find(
         return None;
     }
     *last_read = shard.reactor.clock().now();
-    replica.validity.entry.note_read(*last_read);
     Some(Found {
         mapping: Arc::clone(&replica.mapping),
         leases: Leases::new(),
@@ -120,7 +119,7 @@ fn install(shard: &Shard, permit: Permit, identity: IdentityId) {
     let (last_read, read_ahead_until) = (shard.reactor.clock().now(), permit.read_ahead_until);
     // A replica that is still valid was so when the permit was issued, so both are of the same entry.
     if let Some(slot) = slots.get_mut(&key).filter(|slot| slot.replica.is_of(shard, name)) {
-        slot.replica.readers.allow(identity, permit.until);
+        slot.replica.allow(shard, identity, permit.until);
         (slot.last_read, slot.read_ahead_until) = (last_read, read_ahead_until);
         return;
     }

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use nilas_base::Monotonic;
 use nilas_origin::IdentityId;
 
-use super::{Activity, Mapping, Readers};
+use super::{Mapping, Readers};
 use crate::object::identity::NameRef;
 use crate::object::revocation::Revoker;
 
 /// How long a mapping may be served without revalidation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
-    /// Until a write to the key is seen.
+    /// Until a write to the key is seen, but see [`Entry::confirm_by`].
     Immutable,
     /// Until this time.
     Until(Monotonic),
@@ -41,7 +41,7 @@ pub struct Entry {
     pub basis: Basis,
     /// The bucket's generation when the mapping was fetched. The entry is void once the generation changes.
     pub bucket_generation: u64,
-    /// The identities that the origin has authorised. Recorded only if clients can have different identities.
+    /// The identities that the origin has authorised. The node's own is in `is_foreign` instead.
     pub(super) readers: Readers,
     /// Whether it was read since eviction last considered it.
     pub(super) read_since: bool,
@@ -49,17 +49,17 @@ pub struct Entry {
     pub(super) is_in_use: bool,
     /// Until when the home reads ahead of a sequential reader, and must therefore see every range.
     pub(crate) read_ahead_until: Monotonic,
-    /// When it was read, if it is mutable.
-    pub(crate) activity: Activity,
+    /// When an object that is immutable only by its name must be confirmed at the origin again.
+    pub confirm_by: Monotonic,
     /// Whether it has replaced an entry of the same version, as after a revalidation.
     pub(crate) was_unchanged: bool,
     /// The checkpoint since which the mapping is in the journal; `None` if it is not journaled.
     pub journaled: Option<CheckpointNumber>,
     /// Whether it was recovered as immutable because a catalog listed the file, which the catalog may no longer do.
     pub is_hearsay: bool,
-    /// Whether the origin has served this version only to vended credentials, paying requesters or other nodes'
-    /// identities. That does not authorise the node's other clients.
-    pub is_vended_only: bool,
+    /// Whether the origin has served this version only to other identities than the node's, or to paying requesters.
+    /// Clients that act as the node then need an origin request too.
+    pub is_foreign: bool,
     /// The shard's confirmation number when the mapping was fetched. Zero for a recovered mapping; a cluster member's
     /// number is never zero.
     pub confirmation: u32,
@@ -89,11 +89,11 @@ impl Entry {
             read_since: false,
             is_in_use: false,
             read_ahead_until: Monotonic(0),
-            activity: Activity::starting(Monotonic(0)),
+            confirm_by: Monotonic(0),
             was_unchanged: false,
             journaled: None,
             is_hearsay: false,
-            is_vended_only: false,
+            is_foreign: false,
             confirmation: 0,
             lease_until: NO_LEASE,
             revoker: None,
@@ -108,12 +108,6 @@ impl Entry {
     /// When an identity's authorisation expires; `None` if it has none.
     pub(crate) fn allows_until(&self, identity: IdentityId) -> Option<Monotonic> {
         self.readers.until(identity)
-    }
-
-    /// When it was read, here or through a replica.
-    pub(crate) fn activity(&self) -> Activity {
-        let elsewhere = self.revoker.as_ref().map_or(Monotonic(0), Revoker::last_read);
-        Activity { last: self.activity.last.max(elsewhere), ..self.activity }
     }
 
     /// Extends `read_ahead_until`. Replicas from before the read-ahead began are revoked.

@@ -11,8 +11,7 @@ use nilas_origin::IdentityId;
 
 use super::delta::{Reader, Writer};
 use super::{
-    ALLOCATION_BYTES, Activity, Basis, CheckpointNumber, Entry, Freshness, Mapping, ORDER_BYTES,
-    version_tag,
+    ALLOCATION_BYTES, Basis, CheckpointNumber, Entry, Freshness, Mapping, ORDER_BYTES, version_tag,
 };
 use crate::object::identity::{Digest16, Geometry};
 
@@ -164,7 +163,7 @@ fn write_state(writer: &mut Writer<'_>, entry: &Entry) {
         entry.read_since,
         entry.was_unchanged,
         entry.is_hearsay,
-        entry.is_vended_only,
+        entry.is_foreign,
         entry.basis == Basis::Recovered,
         entry.basis == Basis::Confirmed,
         entry.freshness == Freshness::Immutable,
@@ -173,9 +172,7 @@ fn write_state(writer: &mut Writer<'_>, entry: &Entry) {
     if let Freshness::Until(until) = entry.freshness {
         writer.number(until.0);
     }
-    let Activity { first, last } = entry.activity();
-    writer.number(first.0);
-    writer.number(last.0 ^ first.0);
+    writer.number(entry.confirm_by.0);
     writer.number(entry.bucket_generation);
     writer.number(entry.journaled.map_or(0, |it| u64::from(it.0) + 1));
     writer.number(entry.confirmation.into());
@@ -190,7 +187,7 @@ fn write_state(writer: &mut Writer<'_>, entry: &Entry) {
 }
 
 fn read_entry(reader: &mut Reader<'_>, base: &Mapping) -> Entry {
-    let [read_since, was_unchanged, is_hearsay, is_vended_only, kinds @ ..] = reader.flags::<8>();
+    let [read_since, was_unchanged, is_hearsay, is_foreign, kinds @ ..] = reader.flags::<8>();
     let basis = match kinds {
         [true, ..] => Basis::Recovered,
         [_, true, ..] => Basis::Confirmed,
@@ -201,19 +198,17 @@ fn read_entry(reader: &mut Reader<'_>, base: &Mapping) -> Entry {
         [.., true] => Freshness::Never,
         _ => Freshness::Until(Monotonic(reader.number())),
     };
-    let first = Monotonic(reader.number());
     // The fields are evaluated in the order of `write_state`.
     Entry {
-        activity: Activity { first, last: Monotonic(reader.number() ^ first.0) },
+        confirm_by: Monotonic(reader.number()),
         bucket_generation: reader.number(),
         journaled: reader.number().checked_sub(1).map(|it| CheckpointNumber(it as u32)),
         confirmation: reader.number() as u32,
         lease_until: Monotonic(reader.number().wrapping_sub(1)),
         read_ahead_until: Monotonic(reader.number()),
-        readers: (0..reader.number()).fold(super::Readers::default(), |mut readers, _| {
-            readers.allow(IdentityId::from_bytes(reader.bytes()), Monotonic(reader.number()));
-            readers
-        }),
+        readers: (0..reader.number())
+            .map(|_| (IdentityId::from_bytes(reader.bytes()), Monotonic(reader.number())))
+            .collect(),
         mapping: Arc::new(reader.mapping(base)),
         freshness,
         basis,
@@ -221,7 +216,7 @@ fn read_entry(reader: &mut Reader<'_>, base: &Mapping) -> Entry {
         is_in_use: false,
         was_unchanged,
         is_hearsay,
-        is_vended_only,
+        is_foreign,
         revoker: None,
     }
 }
@@ -267,7 +262,7 @@ mod tests {
             let freshness = [Freshness::Immutable, Freshness::Never, Freshness::Until(times[5])];
             let mut entry = Entry {
                 basis: [Basis::Assumed, Basis::Recovered, Basis::Confirmed][key.len() % 3],
-                activity: Activity { first: times[6], last: times[7] },
+                confirm_by: times[6],
                 journaled: flags[3].then_some(CheckpointNumber(numbers[8] as u32)),
                 confirmation: numbers[9] as u32,
                 lease_until: times[10],
@@ -275,11 +270,11 @@ mod tests {
                 read_since: flags[4],
                 was_unchanged: flags[5],
                 is_hearsay: flags[6],
-                is_vended_only: flags[7],
+                is_foreign: flags[7],
                 ..Entry::new(Arc::new(mapping), freshness[other.len() % 3], numbers[1])
             };
             for at in pieces {
-                entry.readers.allow(IdentityId::vended(numbers[at]), times[at + 1]);
+                entry.readers.allow(IdentityId::vended(numbers[at]), times[at + 1], times[7], 4);
             }
             entry
         })

@@ -31,6 +31,8 @@ const PACKING_STEPS: usize = 3;
 const URGENT_PACKING_STEPS_MAX: usize = 256;
 /// A full table packs instead of evicting while unpacked entries take more than this fraction of the budget.
 const UNPACKED_DIVISOR: u64 = 8;
+/// Identities that are remembered for one object: 4 KiB, which a hit of such an identity searches.
+const READERS_MAX: usize = 256;
 
 /// An incremental pass over all entries. Each kind has its own cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -326,7 +328,7 @@ impl MappingTable {
                     // The bucket's access rules may have changed with its generation.
                     if old.bucket_generation == entry.bucket_generation {
                         entry.readers = old.readers;
-                        entry.is_vended_only &= old.is_vended_only;
+                        entry.is_foreign &= old.is_foreign;
                     }
                     entry.read_ahead_until = old.read_ahead_until;
                     entry.is_in_use = old.is_in_use;
@@ -361,14 +363,21 @@ impl MappingTable {
         Some(entry)
     }
 
-    /// Records that the origin has authorised an identity to read a version.
-    pub fn allow(&mut self, mapping: &Mapping, identity: IdentityId, until: Monotonic) {
+    /// Records that the origin has authorised an identity to read a version. Authorisations that have expired by
+    /// `expired_by` may be dropped.
+    pub fn allow(
+        &mut self,
+        mapping: &Mapping,
+        identity: IdentityId,
+        until: Monotonic,
+        expired_by: Monotonic,
+    ) {
         let name = mapping.name.as_ref().as_ref();
         if let Some(entry) = self.find(name)
             && entry.mapping.version == mapping.version
         {
             let before = entry.readers.weight_bytes();
-            entry.for_change().readers.allow(identity, until);
+            entry.for_change().readers.allow(identity, until, expired_by, READERS_MAX);
             let added_bytes = entry.readers.weight_bytes() - before;
             self.unpacked_bytes += added_bytes;
             self.evict_to_budget();
@@ -383,7 +392,8 @@ impl MappingTable {
         let before = entry.readers.weight_bytes();
         entry.readers.refuse(identity);
         let freed_bytes = before - entry.readers.weight_bytes();
-        let is_allowed_to_others = !entry.readers.is_empty() || identity.is_isolated();
+        let is_allowed_to_others =
+            !entry.is_foreign || !entry.readers.is_empty() || identity.is_isolated();
         self.unpacked_bytes -= freed_bytes;
         is_allowed_to_others
     }

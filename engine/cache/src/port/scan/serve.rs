@@ -60,9 +60,11 @@ struct Job {
 }
 
 impl Job {
-    /// A listing or a manifest also names other clients' files, and those that other members follow.
+    /// A listing or a manifest also names other clients' files, and those that other members follow. If every read of
+    /// a file asks the origin anyway, a prefetch would only add a request.
     fn check(&self, name: &ObjectName) -> Result<(), Skipped> {
         if !prefetch::may_sign(&self.shard, &self.signer, name.as_ref())
+            || !self.shard.home.judge.borrow().may_share(name.as_ref())
             || !prefetch::is_followed_here(&self.shard, name)
         {
             return Err(Skipped::Failed);
@@ -114,6 +116,7 @@ impl Job {
             // An internal read would mark the mapping as confirmed by a catalog.
             is_own: false,
             requester: Requester::Local,
+            pinned: None,
         };
         match open::open(&self.shard, name.as_ref(), want, &self.signer).await {
             OpenAnswer::Found(found) => Ok(found.mapping),
@@ -123,7 +126,7 @@ impl Job {
 
     async fn list_after(&self, name: &ObjectName, folder: &str) -> Result<Vec<String>, Skipped> {
         let is_table = |root| self.shard.home.judge.borrow().knows_table(&name.bucket, root);
-        if table_roots(&name.key).any(is_table) {
+        if table_roots(&name.key).any(is_table) || self.check(name).is_err() {
             return Err(Skipped::Failed);
         }
         // A client may be confined to one partition of the folder.

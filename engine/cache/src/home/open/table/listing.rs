@@ -1,4 +1,4 @@
-//! Lists the `metadata/` folder under a root, to find out whether it holds table metadata.
+//! Lists `metadata/` and `_delta_log/` under a folder, to find out whether it is the root of a table.
 //! The listing is the node's own request: it is not hedged, and its failures do not open the circuit breaker.
 
 use std::time::Duration;
@@ -6,12 +6,12 @@ use std::time::Duration;
 use nilas_origin::{ListPage, OriginRequest, Signer, is_token_error};
 
 use crate::object::identity::NameRef;
-use crate::object::naming::{metadata_prefix, table_root_of_metadata};
+use crate::object::naming::{METADATA_FOLDERS, root_shown_by};
 use crate::shard::Shard;
 
 /// Keys per page, which is S3's maximum.
 const LISTING_KEYS_MAX: usize = 1000;
-/// Pages of one `metadata/` that are read before concluding that it is not a table's.
+/// Pages of one folder that are read before concluding that it is not a table's.
 const LISTING_PAGES_MAX: usize = 20;
 /// The largest page that is read.
 const LISTING_BYTES_MAX: usize = 4 << 20;
@@ -20,7 +20,16 @@ const PAGE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// `None` if the origin is unavailable. A refused listing counts as "not a table".
 pub(super) async fn holds_table_metadata(shard: &Shard, bucket: &str, root: &str) -> Option<bool> {
-    let prefix = metadata_prefix(root);
+    for folder in METADATA_FOLDERS {
+        if shows_root(shard, bucket, root, folder).await? {
+            return Some(true);
+        }
+    }
+    Some(false)
+}
+
+async fn shows_root(shard: &Shard, bucket: &str, root: &str, folder: &str) -> Option<bool> {
+    let prefix = format!("{root}{folder}");
     let mut after = String::new();
     for _ in 0..LISTING_PAGES_MAX {
         let start = NameRef { bucket, key: &after };
@@ -29,7 +38,7 @@ pub(super) async fn holds_table_metadata(shard: &Shard, bucket: &str, root: &str
             Err(NoPage::Refused) => return Some(false),
             Err(NoPage::Unavailable) => return None,
         };
-        if page.objects.iter().any(|it| table_root_of_metadata(&it.name) == Some(root)) {
+        if page.objects.iter().any(|it| root_shown_by(&it.name) == Some(root)) {
             return Some(true);
         }
         // A page may be shorter than requested and still not be the last.

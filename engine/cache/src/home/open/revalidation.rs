@@ -1,0 +1,72 @@
+//! Chooses the one origin request that revalidates a known version for a read.
+//!
+//! If some of the wanted bytes are missing, their GET is the revalidation, so the read costs no more than it would
+//! without a cache. That GET is unconditional, and its response names the current version. If all are cached, the
+//! request has no body.
+
+use std::sync::Arc;
+
+use nilas_base::ByteRange;
+use nilas_net::range::Resolved;
+use nilas_origin::Signer;
+
+use super::install::needs_decryption;
+use super::lookup::is_revalidated_by_head;
+use super::plan::{Plan, first_question};
+use crate::call::OpenWant;
+use crate::home::residency;
+use crate::object::mapping::Mapping;
+use crate::s3::get::BLOCKS_AHEAD_MAX;
+use crate::shard::Shard;
+
+/// `None` for a conditional request, which keeps the known mapping if the ETag is unchanged. `is_being_fetched` means
+/// that another request for the same range is under way.
+pub(super) async fn plan(
+    shard: &Shard,
+    known: &Arc<Mapping>,
+    want: OpenWant,
+    signer: &Signer,
+    is_being_fetched: bool,
+) -> Option<Plan> {
+    let name = &known.name;
+    let gap =
+        if want.body && !is_being_fetched { first_gap(shard, known, want).await } else { None };
+    // The response to a range has no checksums.
+    if want.checksums && gap == Some(ByteRange::new(0, known.length)) {
+        return Some(Plan::new(shard, name, want, None));
+    }
+    if let Some(gap) = gap.filter(|_| !want.checksums) {
+        let (class, _) = known.first_of_a_class(gap);
+        let sector_bytes = shard.settings.sector_bytes(class);
+        let part = first_question((gap.start, gap.end), shard.geometry.block_bytes, sector_bytes);
+        return Some(Plan::of_part(name, part));
+    }
+    if want.body && !want.checksums && needs_decryption(known, signer) {
+        return Some(Plan::of_part(name, ByteRange::new(0, 1)));
+    }
+    is_revalidated_by_head(shard, name.as_ref().as_ref(), want.body)
+        .then(|| Plan::of_revalidation(name, want))
+}
+
+/// The first run of bytes that is neither cached nor being fetched, among those that the response would request at once.
+async fn first_gap(shard: &Shard, known: &Arc<Mapping>, want: OpenWant) -> Option<ByteRange> {
+    let wanted = match want.range.resolve(known.length) {
+        Resolved::Whole => ByteRange::new(0, known.length),
+        Resolved::Slice(slice) => slice,
+        Resolved::Unsatisfiable | Resolved::Relay => return None,
+    };
+    // Some clients request the rest of a file, and take only its beginning.
+    let blocks = if wanted.end == known.length { 1 } else { BLOCKS_AHEAD_MAX as u64 };
+    let end = wanted.end.min(wanted.start + blocks * shard.geometry.block_bytes);
+    let mut held =
+        residency::resident_or_filling(shard, known, ByteRange::new(wanted.start, end)).await;
+    held.sort_by_key(|part| part.start);
+    let mut start = wanted.start;
+    for part in held {
+        if part.start > start {
+            return Some(ByteRange::new(start, part.start));
+        }
+        start = part.end;
+    }
+    (start < end).then(|| ByteRange::new(start, wanted.end))
+}
