@@ -8,6 +8,7 @@ import pytest
 
 from conftest import HAS_NODE, RINGS
 from lakehouse.client import Client, put, target, until
+from lakehouse.handmade import FILE_ID
 from lakehouse.version import content
 
 pytestmark = pytest.mark.skipif(not HAS_NODE, reason="what a node makes of an outage")
@@ -19,13 +20,13 @@ OLD, NEW = content(1, 3 << 20), content(2, 200_000)
 # What an origin says of itself, or of one answer alone.
 VARYING = ["x-amz-request-id", "x-amz-id-2", "date", "connection"]
 IMMUTABLE = [
-    "table/metadata/00001-a.metadata.json",
-    "table/metadata/snap-1-a.avro",
-    "table/metadata/a-m0.avro",
-    "table/data/part-0.parquet",
+    f"table/metadata/00001-{FILE_ID}.metadata.json",
+    f"table/metadata/snap-1-1-{FILE_ID}.avro",
+    f"table/metadata/{FILE_ID}-m0.avro",
+    f"table/data/00000-0-{FILE_ID}.parquet",
 ]
 MUTABLE = "plain/object.bin"
-NEVER_READ = ["table/data/part-1.parquet", "plain/other.bin"]
+NEVER_READ = [f"table/data/00001-0-{FILE_ID}.parquet", "plain/other.bin"]
 
 
 def facts(answer):

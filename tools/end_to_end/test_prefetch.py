@@ -1,9 +1,8 @@
-"""`cache.prefetch`: the node fetches ahead of Parquet scans, and revalidates keys in use before they expire."""
+"""`cache.prefetch`: the node fetches ahead of Parquet scans."""
 
 import io
 import random
 import re
-import time
 import uuid
 
 import pyarrow
@@ -24,6 +23,7 @@ ROW_GROUPS = 8
 GROUP_ROWS = 40_000
 FILE_ROWS = ROW_GROUPS * GROUP_ROWS
 WAIT_SECONDS = 30
+# The files are plain Parquet, which is prefetched only if a read of it can be a hit.
 KEYS = {"cache.prefetch": True, "cache.mutable_ttl": "1h", "origin.hedge": False, "cache.write_allocate": "off"}
 
 
@@ -173,8 +173,12 @@ def test_a_clients_origin_key_is_used_only_within_its_prefixes(start_behind, pro
     assert all("t%3Da%2F&" in it["query"] for it in proxy.since(mark) if "list-type" in (it["query"] or ""))
 
 
-@pytest.mark.parametrize("keys", [{"cache.prefetch": False}, {"origin.in_flight_requests_max": 1}], ids=["off", "no-slot"])
-def test_nothing_is_prefetched_if_that_is_off_or_would_hold_up_clients(start_behind, proxy, files, keys):
+@pytest.mark.parametrize(
+    "keys",
+    [{"cache.prefetch": False}, {"origin.in_flight_requests_max": 1}, {"cache.mutable_ttl": "0s"}],
+    ids=["off", "no-slot", "revalidated"],
+)
+def test_nothing_is_prefetched_if_that_is_off_or_would_hold_up_clients_or_add_requests(start_behind, proxy, files, keys):
     node, mark = start_behind(keys=KEYS | keys), proxy.mark()
     for file in files[:-1]:
         file.scan(node)
@@ -202,34 +206,3 @@ def test_duckdb_gets_the_same_rows_for_at_most_three_tenths_more_bytes(start_beh
     (expected, needed_bytes), (results, sent_bytes) = run(False), run(True)
     assert results == expected
     assert sent_bytes <= 1.3 * needed_bytes
-
-
-def keep_reading(client, key, seconds):
-    end = time.monotonic() + seconds
-    until("the reads are over", lambda: client.get(target(key)).status == 200 and time.monotonic() > end, WAIT_SECONDS)
-
-
-def test_a_key_in_use_is_revalidated_without_a_reader_and_one_that_was_read_once_is_not(start_behind, proxy, origin, folder):
-    used, once = f"{folder}/used", f"{folder}/once"
-    for key in (used, once):
-        put(origin, key, b"old")
-    client, start = Client(start_behind(keys=KEYS | {"cache.mutable_ttl": "1s"}).endpoint), proxy.mark()
-    client.get(target(once))
-    keep_reading(client, used, 2)
-    put(origin, used, b"new")
-    mark = proxy.mark()
-    until("three refreshes", lambda: len(reads_of_objects(proxy.since(mark))) >= 3, WAIT_SECONDS)
-    assert {(it["method"], it["path"]) for it in reads_of_objects(proxy.since(mark))} == {("HEAD", target(used))}
-    assert client.get(target(used)).body == b"new"
-    assert len([it for it in proxy.since(start) if it["path"] == target(once)]) == 1
-
-
-def test_a_failed_refresh_does_not_extend_freshness(start_behind, proxy, origin, folder):
-    put(origin, folder, b"old")
-    client = Client(start_behind(keys=KEYS | {"cache.mutable_ttl": "1s"}).endpoint)
-    keep_reading(client, folder, 1)
-    proxy.play({"fault": "reset", "prefix": target(folder)})
-    try:
-        until("the key has expired", lambda: client.get(target(folder)).status >= 500, WAIT_SECONDS)
-    finally:
-        proxy.lift()

@@ -17,6 +17,7 @@ import pytest
 from lakehouse import cli
 from lakehouse.client import until
 from lakehouse.endpoint import Endpoint
+from lakehouse.handmade import FILE_ID
 from lakehouse.http_service import HttpService
 from lakehouse.node import Node
 from lakehouse.wire import Question, Wire
@@ -60,7 +61,8 @@ def read_all(node, paths, connections):
 
 
 def data_files(objects, folders):
-    return [f"/lake/{number % folders}/data/{number // folders}.json" for number in range(objects)]
+    """Their names make the node list each folder, to find out whether it is a table's."""
+    return [f"/lake/{number % folders}/data/{number // folders}-{FILE_ID}.parquet" for number in range(objects)]
 
 
 @pytest.mark.parametrize(

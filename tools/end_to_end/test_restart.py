@@ -10,7 +10,9 @@ from conftest import HAS_NODE, RINGS
 from lakehouse import engine, tables
 from lakehouse.client import Client, put, target, until
 from lakehouse.device import Device, is_recovered, kill, mappings, until_nothing_is_written
+from lakehouse.handmade import FILE_ID
 from lakehouse.recorder import reads_of_objects
+from lakehouse.seaweed import TABLE_BUCKET
 from lakehouse.version import MIB, content
 from test_engines import assert_same_results
 
@@ -100,8 +102,8 @@ def test_a_run_of_queries_is_served_by_the_next_node_without_an_origin_and_asks_
 ):
     memory = f"{shards * SHARD_BYTES}B"
     keys = {**DISK, "server.shards": shards, "cache.data_bytes": memory, "cache.metadata_bytes": memory}
-    # This catalog numbers its metadata files, and the node does not watch it.
-    keys["cache.immutable_globs"] = ["**/metadata/v*.metadata.json"]
+    # The node does not watch the catalog, so only a glob spares the files their confirmation after a restart.
+    keys["cache.immutable_globs"] = [f"{TABLE_BUCKET}/**"]
     device = Device(proxy, tmp_path, ring, keys)
     with device.node() as node:
         until("it can be written", lambda: is_recovered(node), WAIT_SECONDS_MAX)
@@ -140,8 +142,8 @@ def test_data_files_that_were_read_once_alone_are_served_by_the_next_node_withou
 ):
     """An engine with a catalog may never read the metadata file that shows its table to be one."""
     folder = f"restart/{ring}/{ending}/table"
-    put(origin, f"{folder}/metadata/00001-a.metadata.json", b"{}")
-    bodies = {f"{folder}/data/part-{number}.parquet": content(number, 300_000) for number in range(FILES)}
+    put(origin, f"{folder}/metadata/00001-{FILE_ID}.metadata.json", b"{}")
+    bodies = {f"{folder}/data/{number:05}-0-{FILE_ID}.parquet": content(number, 300_000) for number in range(FILES)}
     for key, body in bodies.items():
         put(origin, key, body)
     device = Device(proxy, tmp_path, ring, DISK)
@@ -173,7 +175,7 @@ def test_who_reads_on_what_the_device_holds_makes_nobody_read_ahead_from_the_ori
     key, piece = f"restart/{ring}/ahead/metadata/part-0.stats", 256 << 10
     body = content(1, 4 * MIB)
     put(origin, key, body)
-    device = Device(proxy, tmp_path, ring, DISK)
+    device = Device(proxy, tmp_path, ring, DISK | {"cache.immutable_globs": ["**.stats"]})
 
     def read(node, pieces):
         client = Client(node.endpoint)

@@ -14,7 +14,7 @@ from lakehouse.catalog_proxy import TABLES, CallerCatalog, ProxyNode
 from lakehouse.client import Client, target, until
 from lakehouse.device import LEAST, Device, is_recovered, until_nothing_is_written
 from lakehouse.endpoint import Endpoint
-from lakehouse.handmade import File, Table, parquet, place
+from lakehouse.handmade import FILE_ID, File, Table, parquet, place
 from lakehouse.http_service import HttpService
 from lakehouse.node import Node
 from lakehouse.recorder import reads_of_objects
@@ -222,7 +222,8 @@ def test_an_object_without_an_etag_is_fetched_again_until_its_modification_time_
 
 
 def test_an_immutable_object_without_an_etag_stays_cached_when_its_checksums_are_read_and_after_a_restart(untagged, tmp_path):
-    device, path = Device(untagged, tmp_path, "auto", keys=LEAST), target("t/metadata/00001-a.metadata.json")
+    device = Device(untagged, tmp_path, "auto", keys=LEAST | {"cache.immutable_globs": ["**.metadata.json"]})
+    path = target("t/metadata/v1.metadata.json")
     untagged.objects[path] = b"document"
     for _ in range(2):
         with device.node() as node, contextlib.closing(Client(node.endpoint)) as client:
@@ -332,9 +333,9 @@ def test_files_that_were_read_before_their_table_was_discovered_follow_the_catal
     eager.publish(eager.table(OLD))
     other = eager.table(OLD)
     table = eager.table(OLD, properties={"write.data.path": f"{other.location}/data"})
-    unlisted = [table.data("job.parquet", OLD).path, other.data("job.parquet", OLD).path]
-    unlisted.append(table.put(f"{table.location}/metadata/job.avro", b"old"))
-    listed = table.put(f"{table.location}/data/listed.orc", b"old")
+    unlisted = [table.data(f"job-{FILE_ID}.parquet", OLD).path, other.data(f"job-{FILE_ID}.parquet", OLD).path]
+    unlisted.append(table.put(f"{table.location}/metadata/job-{FILE_ID}.avro", b"old"))
+    listed = table.put(f"{table.location}/data/listed-{FILE_ID}.orc", b"old")
     for path in (*unlisted, listed):
         read_until_immutable(eager, proxy, path)
     table.commit([File(table.put(listed, b"new"), 3, 1, "ORC")])

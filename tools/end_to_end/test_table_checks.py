@@ -38,7 +38,7 @@ def start(lake, tmp_path):
     """Starts a node or a cluster, and returns the URL of a catalog proxy and the nodes."""
 
     def start(keys=None, members=1, **options):
-        keys, origin = QUIET | (keys or {}), lake.bucket.endpoint
+        keys, origin = QUIET | {"cache.table_checks": "vended"} | (keys or {}), lake.bucket.endpoint
         if members == 1:
             node = stack.enter_context(ProxyNode(origin, tmp_path, lake.settings(proxy_ttl="0s"), keys=keys, **options))
             url, nodes = node.url, [node]

@@ -12,6 +12,7 @@ from conftest import RINGS
 from lakehouse import one_piece, tables
 from lakehouse.client import until
 from lakehouse.comparison import differences
+from lakehouse.handmade import FILE_ID
 from lakehouse.node import FEW_CONNECTIONS
 from lakehouse.recorder import reads_of_objects
 from lakehouse.seaweed import OBJECT_BUCKET
@@ -61,7 +62,8 @@ def paths(records, method, part):
 def test_what_was_just_written_is_answered_as_the_origin_answers(
     ring, shards, origin, start_node, recorder, needs_node
 ):
-    node = start_node(ring=ring, keys={"cache.write_allocate": "all"} | FEW_CONNECTIONS, shards=shards)
+    keys = {"cache.write_allocate": "all", "cache.mutable_ttl": "1h"}
+    node = start_node(ring=ring, keys=keys | FEW_CONNECTIONS, shards=shards)
     client, through, direct = node.endpoint.boto3(), Wire(node.endpoint), Wire(origin)
     start = recorder.mark()
     for length in LENGTHS:
@@ -106,7 +108,7 @@ def test_a_question_about_a_write_that_fails_is_no_readers_failure(
     fault, ring, start_behind, proxy, needs_node
 ):
     node = start_behind(ring=ring)
-    key = f"/{OBJECT_BUCKET}/written/{ring}/metadata/{fault['fault']}-m0.avro"
+    key = f"/{OBJECT_BUCKET}/written/{ring}/{fault['fault']}/metadata/snap-1-1-{FILE_ID}.avro"
     body = os.urandom(9000)
     proxy.play({**fault, "method": "HEAD"})
     assert Wire(node.endpoint).ask(Question("PUT", key, body=body)).status == 200

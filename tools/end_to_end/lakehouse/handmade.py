@@ -26,6 +26,8 @@ ARROW_TYPES = {"long": pyarrow.int64(), "string": pyarrow.string()}
 POSITION_FIELDS = [(2147483546, "file_path", "string"), (2147483545, "pos", "long")]
 UPLOADS_AT_ONCE = 16
 DATA, POSITION_DELETES, EQUALITY_DELETES = 0, 1, 2
+# With this in its name, a file under a table's root is immutable even if no watched catalog lists it.
+FILE_ID = "6f1c2e0a-3b4d-4c5e-8f90-a1b2c3d4e5f6"
 
 
 @dataclasses.dataclass(frozen=True)

@@ -74,7 +74,8 @@ class Nilas:
         self.start()
 
     def start(self) -> None:
-        self.up = Up(self.folder, program=cli.NILAS)
+        # No table lists the object that `gets` reads, so it would be revalidated each time.
+        self.up = Up(self.folder, variables={"NILAS_CACHE_IMMUTABLE_GLOBS": "**/data/object"}, program=cli.NILAS)
         self.child, variables = self.up.child, self.up.variables
         port = urllib.parse.urlsplit(self.up.info["s3"]).port
         self.endpoint = Endpoint(port or 0, variables["AWS_ACCESS_KEY_ID"], variables["AWS_SECRET_ACCESS_KEY"])

@@ -1,7 +1,7 @@
 """`--scans`: what prefetch gains on a cold node, and what it costs the origin.
 
-Each engine reads TPC-H as watched Iceberg tables and as plain Parquet folders. A cold pass has a new node. The passes
-do not take turns at each query, because a node would go on prefetching during the others' turns.
+Each engine reads TPC-H as watched Iceberg tables and as Parquet folders that are declared immutable. A cold pass has
+a new node. The passes do not take turns at each query, because a node would go on prefetching during the others' turns.
 """
 
 import argparse
@@ -73,7 +73,8 @@ class Bench:
     @contextlib.contextmanager
     def _node(self, source: str, prefetches: bool) -> Iterator[Node]:
         catalogs = [watch.catalog_settings(self.seaweed)] if source == "iceberg" else []
-        keys = {"cache.prefetch": prefetches}
+        # The node does not prefetch files that it revalidates for every read.
+        keys = {"cache.prefetch": prefetches, "cache.immutable_globs": [f"{OBJECT_BUCKET}/**"]}
         with (
             tempfile.TemporaryDirectory(prefix="nilas-scans-") as folder,
             run.running_node(self.proxy.endpoint, folder, self.options, keys, catalogs=catalogs) as node,
