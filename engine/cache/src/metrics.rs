@@ -1,9 +1,11 @@
 //! The node's metrics. Each shard counts in its own cells with plain loads and stores, and readers sum the cells on
-//! their own threads. Nothing here allocates, locks or logs on a shard. See `metrics/shard` for the counters, and
-//! `metrics/histogram` for the buckets. The admin port renders the Prometheus page.
+//! their own threads. A shard never waits or logs here, and allocates only in `metrics/folders`, after an origin
+//! response. See `metrics/shard` for the counters, and `metrics/histogram` for the buckets.
+//! The admin port renders the Prometheus page.
 
 mod cell;
 mod device;
+mod folders;
 mod histogram;
 mod label;
 mod peer;
@@ -18,6 +20,7 @@ use nilas_shards::IoPaths;
 pub use cell::Cell;
 pub(crate) use device::DeviceCells;
 pub use device::DeviceStatus;
+pub use folders::{Findings, FolderCounts, FolderRow};
 pub use histogram::HistogramSnapshot;
 pub use label::{
     DiskCount, Failure, FillEnd, JournalCount, Operation, OriginEvent, PeerCount, PeerOutcome,

@@ -160,6 +160,7 @@ pub(crate) async fn repeat(shard: Weak<Shard>) {
         // Not in `report_use`, which every fill calls: this reads the floors of all shards.
         shard.counters.in_use(Resource::BufferBytes, shard.buffers.reserved_bytes());
         shard.s3.sampler.tick();
+        shard.counters.publish_folders();
         let blocked_checks_max =
             shard.settings.blocked_time_max.div_duration_f64(USE_REPORT_INTERVAL);
         shard.counters.heartbeat(shard.exchange.check_blocked() > blocked_checks_max as u64);

@@ -278,6 +278,7 @@ pub(crate) fn serve_forget(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let current = shard.home.mappings.borrow_mut().get(name).map(|entry| entry.mapping.version);
     let is_newer_known = current.is_some_and(|version| version != gone.version);
     if !is_newer_known {
+        shard.counters.folders().count_change(name);
         forget(shard, name);
         shard.cluster.iter().for_each(|local| local.doubt(gone.home_hash));
     }

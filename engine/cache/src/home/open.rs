@@ -8,6 +8,7 @@
 
 mod ahead;
 pub(crate) mod by_table;
+mod findings;
 mod install;
 mod lookup;
 mod peer;
@@ -521,6 +522,9 @@ async fn conclude(
         let (asking, plan) =
             (Asking { lease: None, ..asking }, Plan::of_part(name, ByteRange::new(0, 1)));
         return Box::pin(send_request(shard, asking, plan, known)).await;
+    }
+    if let Ok(reply) = &reply {
+        findings::count(shard, asking, known.as_deref(), reply);
     }
     match (reply, known) {
         (Err(error), _) => Outcome::Failed(error),

@@ -1,14 +1,15 @@
 //! One shard's counters. `ShardCounters` is the only writer and stays with its shard: it can be moved to the shard's
 //! thread but not shared or cloned. `ShardCells` is the reading side.
 
-use std::marker::PhantomData;
-use std::sync::Arc;
+use std::cell::{RefCell, RefMut};
+use std::sync::{Arc, Mutex};
 
 use nilas_origin::OriginRequest;
 use nilas_shards::IoPaths;
 
 use super::cell::Cell;
 use super::device::ShardDeviceCells;
+use super::folders::FolderCounts;
 use super::histogram::Histogram;
 use super::label::{
     DiskCount, Failure, FillEnd, JournalCount, Operation, OriginEvent, PurgeKind, Resource,
@@ -82,6 +83,15 @@ pub struct ShardCells {
     pub used: [Cell; Resource::COUNT],
     /// The hard limit, by resource; zero if the shard sets none.
     pub ceilings: [Cell; Resource::COUNT],
+    /// A copy of the shard's counts. The shard never waits for this lock.
+    folders: Mutex<Arc<FolderCounts>>,
+}
+
+impl ShardCells {
+    /// What revalidations have found, as of about a second ago.
+    pub fn folders(&self) -> Arc<FolderCounts> {
+        Arc::clone(&self.folders.lock().expect("no holder panics"))
+    }
 }
 
 /// The writing side of one shard's numbers. `Send` but neither `Sync` nor `Clone`, so that there
@@ -91,7 +101,8 @@ pub struct ShardCounters {
     shard: usize,
     tables: Arc<TableCounters>,
     io_paths: Arc<IoPaths>,
-    one_thread: PhantomData<std::cell::Cell<()>>,
+    folders: RefCell<FolderCounts>,
+    has_unpublished_folders: std::cell::Cell<bool>,
 }
 
 impl ShardCounters {
@@ -100,7 +111,30 @@ impl ShardCounters {
         cells: Arc<ShardCells>,
         tables: Arc<TableCounters>,
     ) -> ShardCounters {
-        ShardCounters { cells, shard, tables, io_paths: Arc::default(), one_thread: PhantomData }
+        ShardCounters {
+            cells,
+            shard,
+            tables,
+            io_paths: Arc::default(),
+            folders: RefCell::default(),
+            has_unpublished_folders: false.into(),
+        }
+    }
+
+    /// The counts of revalidations. Readers see them after [`ShardCounters::publish_folders`].
+    pub(crate) fn folders(&self) -> RefMut<'_, FolderCounts> {
+        self.has_unpublished_folders.set(true);
+        self.folders.borrow_mut()
+    }
+
+    /// If a reader holds the lock, the next call publishes the counts.
+    pub(crate) fn publish_folders(&self) {
+        if self.has_unpublished_folders.get()
+            && let Ok(mut published) = self.cells.folders.try_lock()
+        {
+            *published = Arc::new(self.folders.borrow().clone());
+            self.has_unpublished_folders.set(false);
+        }
     }
 
     /// Where the shard's ring records its optional I/O paths.
