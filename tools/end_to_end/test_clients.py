@@ -3,10 +3,12 @@
 import os
 import threading
 import urllib.request
+import uuid
 
 import botocore.exceptions
 import pytest
 
+from conftest import HAS_NODE
 from lakehouse.seaweed import OBJECT_BUCKET
 
 KIB = 1 << 10
@@ -14,11 +16,22 @@ MIB = 1 << 20
 PART = 5 * MIB
 # What differs between two answers to one question, whoever gives them.
 VOLATILE_HEADERS = {"date", "x-amz-request-id", "x-amz-id-2", "server", "connection", "keep-alive"}
+# By default, a revalidation would hide a write that has failed to invalidate the cache.
+also_with_a_ttl = pytest.mark.parametrize("clients", ["default", "ttl"], indirect=True)
+with_a_ttl = pytest.mark.parametrize("clients", ["ttl"], indirect=True)
+
+
+@pytest.fixture(scope="module")
+def ttl_node(node, start_node):
+    """Like `node`, but it serves what it has cached for an hour."""
+    return start_node(ring=node.ring(), keys={"cache.mutable_ttl": "1h"}) if HAS_NODE else node
 
 
 @pytest.fixture()
-def clients(node, origin):
+def clients(request, node, ttl_node, origin):
     """boto3 through the node and past it."""
+    if getattr(request, "param", "default") == "ttl":
+        node = ttl_node
     return node.endpoint.boto3(), origin.boto3()
 
 
@@ -43,6 +56,18 @@ def outcome(act):
     return metadata["HTTPStatusCode"], kept, answer
 
 
+def test_a_repeated_get_costs_one_head_and_shows_a_write_that_bypassed_the_node(clients, key, recorder, needs_node):
+    through, direct = clients
+    for _ in range(2):
+        body = os.urandom(300 * KIB)
+        direct.put_object(Bucket=OBJECT_BUCKET, Key=key, Body=body)
+        assert through.get_object(Bucket=OBJECT_BUCKET, Key=key)["Body"].read() == body
+        mark = recorder.mark()
+        assert through.get_object(Bucket=OBJECT_BUCKET, Key=key)["Body"].read() == body
+        assert [each["method"] for each in recorder.since(mark)] == ["HEAD"]
+
+
+@with_a_ttl
 def test_boto3s_default_get_is_served_from_the_cache(clients, key, recorder, needs_node):
     through, direct = clients
     body = os.urandom(300 * KIB)
@@ -55,12 +80,12 @@ def test_boto3s_default_get_is_served_from_the_cache(clients, key, recorder, nee
     assert second[2]["Body"] == body
 
 
-def test_pyarrows_default_read_is_served_from_the_cache(clients, node, key, recorder, needs_node):
+def test_pyarrows_default_read_is_served_from_the_cache(clients, ttl_node, key, recorder, needs_node):
     body = os.urandom(300 * KIB)
     clients[1].put_object(Bucket=OBJECT_BUCKET, Key=key, Body=body)
 
     def read():
-        with node.endpoint.arrow().open_input_file(f"{OBJECT_BUCKET}/{key}") as file:
+        with ttl_node.endpoint.arrow().open_input_file(f"{OBJECT_BUCKET}/{key}") as file:
             return file.read()
 
     assert read() == body
@@ -69,6 +94,7 @@ def test_pyarrows_default_read_is_served_from_the_cache(clients, node, key, reco
     assert recorder.since(mark) == []
 
 
+@with_a_ttl
 def test_a_head_after_a_get_needs_no_origin(clients, key, recorder, needs_node):
     through, direct = clients
     direct.put_object(Bucket=OBJECT_BUCKET, Key=key, Body=b"x" * KIB)
@@ -79,6 +105,7 @@ def test_a_head_after_a_get_needs_no_origin(clients, key, recorder, needs_node):
     assert head == outcome(lambda: direct.head_object(Bucket=OBJECT_BUCKET, Key=key))
 
 
+@also_with_a_ttl
 def test_a_write_through_the_node_is_seen_by_the_next_read(clients, key):
     through, direct = clients
     for version in range(5):
@@ -91,13 +118,14 @@ def test_a_write_through_the_node_is_seen_by_the_next_read(clients, key):
 
 def test_a_write_is_seen_even_where_a_name_says_that_nothing_changes(clients, key):
     through, _ = clients
-    key = f"{key}/metadata/v1.metadata.json"
+    key = f"{key}/metadata/00001-{uuid.uuid4()}.metadata.json"
     for body in (b"first", b"the second"):
         through.put_object(Bucket=OBJECT_BUCKET, Key=key, Body=body)
         assert through.get_object(Bucket=OBJECT_BUCKET, Key=key)["Body"].read() == body
 
 
-def test_writes_and_reads_at_once_never_mix_versions(clients, node, key):
+@also_with_a_ttl
+def test_writes_and_reads_at_once_never_mix_versions(clients, key):
     through, _ = clients
     bodies = {bytes([letter]) * (200 * KIB + letter) for letter in b"abcdef"}
     through.put_object(Bucket=OBJECT_BUCKET, Key=key, Body=next(iter(bodies)))
@@ -105,10 +133,9 @@ def test_writes_and_reads_at_once_never_mix_versions(clients, node, key):
     wrong = []
 
     def read():
-        client = node.endpoint.boto3()
         while not stop.is_set():
             try:
-                body = client.get_object(Bucket=OBJECT_BUCKET, Key=key)["Body"].read()
+                body = through.get_object(Bucket=OBJECT_BUCKET, Key=key)["Body"].read()
             except (botocore.exceptions.BotoCoreError, ConnectionError):
                 continue  # A version that went away in mid-stream is cut short, and seen to be.
             if body not in bodies:
@@ -126,6 +153,7 @@ def test_writes_and_reads_at_once_never_mix_versions(clients, node, key):
     assert wrong == []
 
 
+@also_with_a_ttl
 def test_a_deleted_object_is_gone(clients, key):
     through, direct = clients
     through.put_object(Bucket=OBJECT_BUCKET, Key=key, Body=b"here")
@@ -137,6 +165,7 @@ def test_a_deleted_object_is_gone(clients, key):
         assert gone[0] == 404
 
 
+@also_with_a_ttl
 def test_many_deleted_at_once_are_gone(clients, key):
     through, _ = clients
     keys = [f"{key}/{number}" for number in range(5)]
@@ -150,6 +179,7 @@ def test_many_deleted_at_once_are_gone(clients, key):
         assert outcome(lambda: through.get_object(Bucket=OBJECT_BUCKET, Key=each))[0] == 404
 
 
+@also_with_a_ttl
 def test_a_multipart_upload_replaces_what_was_cached(clients, key):
     through, direct = clients
     through.put_object(Bucket=OBJECT_BUCKET, Key=key, Body=b"old")
@@ -179,6 +209,7 @@ def test_an_aborted_upload_leaves_the_old_object(clients, key):
     assert through.get_object(Bucket=OBJECT_BUCKET, Key=key)["Body"].read() == b"old"
 
 
+@also_with_a_ttl
 def test_a_copy_is_seen_and_its_odd_source_key_is_decoded_once(clients, key):
     through, direct = clients
     source = f"{key}/a+b c%2Bd é=@.txt"

@@ -64,6 +64,13 @@ oldest_and_newest = pytest.mark.sample("*0.1.0*", f"*{NEWEST}*")
 # Saves the start of Postgres.
 NO_POSTGRES = {"NILAS_PLATFORM_POSTGRES": "postgres:///nilas?host=/nonexistent&user=nilas"}
 EVICTION_POLICIES = ["fifo", "lru", "sieve", "s3-fifo", "w-tinylfu"]
+# By setting, the released default and the present one. Each needs its step in docs/UPGRADING.md.
+CHANGED_DEFAULTS = {
+    "cache.mutable_ttl": ("5s", "0s"),
+    "cache.table_checks": ("vended", "none"),
+    "catalog.proxy_ttl": ("5s", "0s"),
+    "query.table_ttl": ("30s", "0s"),
+}
 
 
 @pytest.fixture(params=RELEASES, ids=lambda folder: folder.name)
@@ -125,6 +132,19 @@ def test_the_cache_device_is_kept_under_every_released_eviction_policy(policy, t
     write_json(release / "device.json", recorded)
     (tmp_path / "device").mkdir()
     check_served_objects(release, "device", 0, 2, tmp_path / "device")
+
+
+@oldest_and_newest
+def test_the_cache_device_serves_files_with_generated_names_that_are_no_longer_declared(release, tmp_path):
+    """The origin has zeros under the recorded ETags, so the recorded bytes can come only from the device."""
+    recorded, undeclared = read_json(release / "device.json"), tmp_path / "release"
+    del recorded["settings"]["cache.immutable_globs"]
+    recorded["objects"] = {key: it for key, it in recorded["objects"].items() if re.search("-[0-9a-f]{12}", key)}
+    undeclared.mkdir()
+    write_json(undeclared / "device.json", recorded)
+    device.unpack(release, tmp_path)
+    assert len(recorded["objects"]) >= 3
+    assert device.read(CURRENT, tmp_path, undeclared) == {"objects": recorded["objects"], "requested": sorted(recorded["objects"])}
 
 
 @pytest.mark.parametrize("release", WITH_POOLED_DEVICE, ids=lambda folder: folder.name)
@@ -447,8 +467,15 @@ def released_names(file_name):
 
 
 def test_every_released_name_still_exists(tmp_path):
-    missing = names.missing(released_names("names.txt"), names.collect(CURRENT, tmp_path))
+    changes = {f'default {key} "{old}"': f'default {key} "{new}"' for key, (old, new) in CHANGED_DEFAULTS.items()}
+    expected = {changes.get(name, name) for name in released_names("names.txt")}
+    missing = names.missing(expected, names.collect(CURRENT, tmp_path))
     assert not missing, "released names are missing or have changed:\n" + "\n".join(missing)
+
+
+def test_every_changed_default_has_an_upgrade_step():
+    steps = (REPOSITORY / "docs/UPGRADING.md").read_text()
+    assert [key for key in CHANGED_DEFAULTS if not re.search(rf"`{key}` is \S+ instead of", steps)] == []
 
 
 def test_the_sdks_metrics_alerts_chart_and_module_still_have_every_released_name():

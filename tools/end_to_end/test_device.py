@@ -7,6 +7,7 @@ import os
 import random
 import subprocess
 import time
+import uuid
 
 import pytest
 
@@ -29,6 +30,7 @@ from lakehouse.device import (
     until_written,
 )
 from lakehouse.mount import filesystem
+from lakehouse.recorder import reads_of_objects
 from lakehouse.selection import sizes
 from lakehouse.version import MIB, content
 
@@ -89,6 +91,8 @@ SMALLEST = {
     "disk.data_bytes": str(65 * MIB + 4321) + "B",
     "disk.metadata_bytes": str(66 * MIB + 1234) + "B",
     "disk.mapping_bytes": str(33 * MIB + 99) + "B",
+    # Only the mappings of immutable objects are journaled.
+    "cache.immutable_globs": ["**.avro"],
 }
 SMALLEST_BYTES = (65 + 66 + 33) * MIB + 4321 + 1234 + 99
 
@@ -165,11 +169,12 @@ class Objects:
                 assert answer.status == 200 and answer.body == body, key
 
 
+COMMIT_ID = uuid.UUID(int=1)
 IMMUTABLE = [
-    "metadata/00001-a.metadata.json",
-    "metadata/snap-1-a.avro",
-    "metadata/a-m0.avro",
-    *[f"data/part-{number}.parquet" for number in range(6)],
+    f"metadata/00001-{COMMIT_ID}.metadata.json",
+    f"metadata/snap-1-{COMMIT_ID}.avro",
+    f"metadata/{COMMIT_ID}-m0.avro",
+    *[f"data/{number:05}-{COMMIT_ID}.parquet" for number in range(6)],
 ]
 
 
@@ -208,6 +213,15 @@ def test_what_cannot_have_changed_is_served_after_a_restart_without_an_origin(de
             assert read_all_ways(node, folder) == before
     finally:
         proxy.lift()
+    with device.node() as node:
+        until("all was found", lambda: is_recovered(node), WAIT_SECONDS_MAX)
+        until("its mappings are there", lambda: mappings(node) >= len(IMMUTABLE), WAIT_SECONDS_MAX)
+        mark = proxy.mark()
+        assert read_all_ways(node, folder) == before
+        confirmations = [(entry["method"], entry["path"]) for entry in reads_of_objects(proxy.since(mark))]
+        assert confirmations == [("HEAD", target(folder, key)) for key in IMMUTABLE]
+    # Declared files need no confirmation.
+    device.keys["cache.immutable_globs"] = ["**"]
     with device.node() as node:
         until("all was found", lambda: is_recovered(node), WAIT_SECONDS_MAX)
         until("its mappings are there", lambda: mappings(node) >= len(IMMUTABLE), WAIT_SECONDS_MAX)

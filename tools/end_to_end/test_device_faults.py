@@ -5,6 +5,7 @@ import contextlib
 import os
 import random
 import shutil
+import uuid
 
 import pytest
 
@@ -139,7 +140,7 @@ IMMUTABLE = 4
 
 
 def table(folder):
-    return [f"{folder}/metadata/{number}-a.metadata.json" for number in range(IMMUTABLE)]
+    return [f"{folder}/metadata/{number:05}-{uuid.UUID(int=number)}.metadata.json" for number in range(IMMUTABLE)]
 
 
 def read_table(node, folder, salt):

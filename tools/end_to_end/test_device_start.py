@@ -256,7 +256,8 @@ def test_another_origins_content_is_not_served_and_one_line_says_so(proxy, origi
     keys = [f"{folder}/{number}-a.metadata.json" for number in range(OBJECTS)]
     for number, key in enumerate(keys):
         put(origin, key, content(number, MIB))
-    device = Device(proxy, tmp_path, RINGS[0], LEAST)
+    # A revalidation would hide a mapping that was wrongly kept.
+    device = Device(proxy, tmp_path, RINGS[0], LEAST | {"cache.immutable_globs": ["**"]})
 
     def read(node, salt):
         client = node.endpoint.boto3()

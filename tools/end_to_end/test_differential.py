@@ -27,6 +27,8 @@ SEED = int(os.environ.get("NILAS_DIFFERENTIAL_SEED", "20240601"))
 SECONDS = float(os.environ.get("NILAS_DIFFERENTIAL_SECONDS", "12"))
 FAILURES_MAX = 200
 ASKED_MIN = 100
+# Immutable by its name.
+MANIFEST_LIST = "metadata/snap-1-6f1c2e0a-3b4d-4c5e-8f90-a1b2c3d4e5f6.avro"
 # What the node may call a body that does not prove what it claims: it refuses all of them, before the origin
 # can commit them; origins check less, later, or call it otherwise.
 BODY_REFUSALS = {
@@ -101,7 +103,7 @@ class Fuzz:
         self.ask(self.shared, oddity.bucket_read())
 
     def key(self, oddity):
-        return f"fuzz/{oddity.source.choice(['a', 'b', 'c%20d', 'e+f', 'metadata/x.avro'])}"
+        return f"fuzz/{oddity.source.choice(['a', 'b', 'c%20d', 'e+f', MANIFEST_LIST])}"
 
     def look(self, key):
         """What has become of a key."""
