@@ -88,11 +88,14 @@ async fn write_file(table: &Table, part: i32, expected: &mut Answer) -> Result<V
         .set_compression(Compression::ZSTD(ZstdLevel::default()))
         .set_max_row_group_row_count(Some(ROW_GROUP_ROWS_MAX))
         .build();
+    // As with engines' files, the UUID in the name tells the cache that the file is written only once.
+    let prefix = format!("{part:05}-{}", table.metadata().uuid());
+    let names = DefaultFileNameGenerator::new(prefix, None, DataFileFormat::Parquet);
     let files = RollingFileWriterBuilder::new_with_default_file_size(
         ParquetWriterBuilder::new(properties, schema),
         table.file_io().clone(),
         DefaultLocationGenerator::new(table.metadata())?,
-        DefaultFileNameGenerator::new(format!("part-{part:02}"), None, DataFileFormat::Parquet),
+        names,
     );
     let mut writer = DataFileWriterBuilder::new(files).build(None).await?;
     let mut rows = LineItemGenerator::new(SCALE, part, FILES).iter();
