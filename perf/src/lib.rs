@@ -33,6 +33,7 @@ mod query;
 pub mod record;
 pub mod recovery;
 mod regression;
+pub mod repeated;
 pub mod replay;
 mod report;
 pub mod request;

@@ -65,6 +65,13 @@ enum Action {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
+    /// A warm, repeated query on Iceberg, Delta and plain Parquet, beside direct reads.
+    #[command(disable_help_flag = true)]
+    Repeated {
+        /// Passed on to `python -m lakehouse.repeated_speed`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Measures zero-copy sends, registered buffers and polled reads on this hardware, each on and off.
     Paths {
         #[command(flatten)]
@@ -184,6 +191,7 @@ fn run(action: Action) -> Result<()> {
         Action::Day { arguments } => day::run(&arguments),
         Action::LargeNode { arguments } => large_node::run(&arguments),
         Action::Throttling { arguments } => nilas_perf::throttling::run(&arguments),
+        Action::Repeated { arguments } => nilas_perf::repeated::run(&arguments),
         Action::Paths { options, keep } => paths::run(&options, &keep),
         Action::PathsLoad => paths::generate_load(),
         Action::Instructions(options) => instructions::run(&options, &mut stdout()),

@@ -15,7 +15,7 @@ const WAVE: &str = "lakehouse.wave";
 const BINARY_FLAG: &str = "--server-binary";
 const RECORD_FLAG: &str = "--record";
 /// Options whose value is a path, beside those that name a binary.
-const PATH_FLAGS: [&str; 4] = [RECORD_FLAG, "--plot", "--replay", "--trace"];
+const PATH_FLAGS: [&str; 5] = [RECORD_FLAG, "--baseline-binary", "--plot", "--replay", "--trace"];
 pub(crate) const NODE: Binary = Binary { flag: BINARY_FLAG, build: build_node };
 
 /// A program that a module starts: the option that names it, and how to build it otherwise.

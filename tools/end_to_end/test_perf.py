@@ -373,6 +373,15 @@ def test_throttling_is_measured_against_every_target():
 
 
 @pytest.mark.long
+@pytest.mark.timeout(600)
+def test_repeated_queries_meet_their_targets_for_requests_and_bytes():
+    flags = ["--scale=0.01", "--rounds=1", "--wait=0", "--json", "--no-record"]
+    ratios = json.loads(perf("repeated", NODE, *flags, NILAS_PYTHON=sys.executable).stdout)["ratios"]
+    counts = [ratio for ratio in ratios if "/time-" not in ratio["name"]]
+    assert len(counts) == 15 and [ratio for ratio in counts if not ratio["met"]] == []
+
+
+@pytest.mark.long
 @pytest.mark.timeout(1800)
 def test_a_working_day_is_measured_against_every_target_and_its_trace_replayed(tmp_path):
     trace, plot = tmp_path / "trace.csv", tmp_path / "day.svg"

@@ -23,6 +23,7 @@ ISOLATED = {
     "chDB": ["--no-deps", "chdb-core==26.11.1"],
     "DataFusion": ["--no-deps", "datafusion==55.0.0"],
     "pandas": ["pandas==3.1.2"],
+    "deltalake": ["--no-deps", "deltalake==1.6.6", "arro3-core==0.9.1", "deprecated==1.3.1", "wrapt==2.5.2"],
     # The wave reads chDB's results as Arrow tables, which needs pandas.
     "chDB-wave": ["--no-deps", f"chdb=={CHDB_VERSION}", "chdb-core==26.11.1", "pandas==3.1.2"],
     # dbt needs an older protobuf than the other tests. From 1.12 on, one of its dependencies has no wheel.
