@@ -11,7 +11,7 @@ use nilas_base::Rng;
 use crate::client::{Connection, Pace};
 use crate::device::DeviceCounts;
 use crate::judge::Leniency;
-use crate::key::{Key, Nature};
+use crate::key::{Key, Nature, UUID};
 use crate::node::{NodeShape, reads_over_http};
 use crate::run::Outcome;
 use crate::stage::{FAIR, Stage, Wiring, small_shape};
@@ -107,10 +107,10 @@ impl Flood {
 fn keys() -> Vec<Key> {
     let data = (0..FOLDERS).map(|folder| {
         let nature = if folder % TABLE_ONE_IN == 0 { Nature::TableData } else { Nature::Mutable };
-        Key { name: format!("{folder}/data/a.json"), nature }
+        Key { name: format!("{folder}/data/{UUID}.parquet"), nature }
     });
     let metadata = (0..FOLDERS).step_by(TABLE_ONE_IN).map(|folder| Key {
-        name: format!("{folder}/metadata/00001-a.metadata.json"),
+        name: format!("{folder}/metadata/00001-{UUID}.metadata.json"),
         nature: Nature::Immutable,
     });
     data.chain(metadata).collect()
@@ -144,7 +144,8 @@ fn check_settled(stage: &Stage, idle_tasks: &[usize], peak_tasks: usize) -> Vec<
         violations.push(format!("background work is unbounded: {peak_tasks} tasks on one shard"));
     }
     let listings = stage.origin.count.borrow().listings;
-    if !(1..=FOLDERS as u64).contains(&listings) {
+    // One listing of `metadata/`, and one of `_delta_log/`.
+    if !(1..=2 * FOLDERS as u64).contains(&listings) {
         violations.push(format!("{listings} listings of {FOLDERS} folders"));
     }
     for (shard, cells) in stage.node.metrics.shards().iter().enumerate() {

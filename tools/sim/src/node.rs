@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::LazyLock;
 
-use nilas_base::{Rng, ShardId};
+use nilas_base::{Glob, Rng, ShardId};
 use nilas_block::Blocks;
 use nilas_block::nbd::NbdServer;
 use nilas_cache::cluster::Cluster;
@@ -28,6 +28,7 @@ use nilas_write_back::WriteBack;
 
 use crate::device::Device;
 use crate::front::{self, FRONT_IP};
+use crate::key::DECLARED_GLOB;
 use crate::scenario::{Scenario, SmallBudget, SmallDevice, SmallGeometry};
 use crate::watch::{Sight, Watch, When};
 
@@ -324,6 +325,9 @@ pub(crate) fn config(shape: &NodeShape) -> Config {
         budget(metadata, area_bytes(|device| device.metadata_segments), metadata_sector_bytes);
     config.cache.mapping_bytes = shape.budget.mapping_bytes * shards;
     config.cache.mutable_ttl = shape.mutable_ttl;
+    // As in any configuration that sets the TTL.
+    config.cache.pinned_time = std::time::Duration::ZERO;
+    config.cache.immutable_globs = vec![Glob::new(DECLARED_GLOB)];
     config.cache.ambiguous_write_hold = shape.hold;
     config.cache.write_allocate = shape.write_allocate;
     config.cache.eviction = shape.eviction;

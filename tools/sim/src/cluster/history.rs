@@ -9,7 +9,7 @@ use super::scenario::Scenario;
 use super::timeline::{NEVER, Period, ProcessId, Timeline};
 use crate::content::bytes_of;
 use crate::history::{VersionId, WriteId};
-use crate::key::{Key, KeyId, Nature};
+use crate::key::{Key, KeyId, Nature, UUID};
 
 /// The keys that the nodes are configured to treat as immutable, beside a table's metadata.
 pub(crate) const IMMUTABLE_GLOB: &str = "lake/archive/**";
@@ -80,7 +80,7 @@ impl History {
         let (count, first_kind) = (2 + rng.below(5) as usize, rng.below(3) as usize);
         for number in 0..count {
             let (prefix, nature) = kinds[(first_kind + number) % kinds.len()];
-            let name = format!("{prefix}{number}-{}.avro", rng.below(1000));
+            let name = format!("{prefix}{number}-{}-{UUID}.avro", rng.below(1000));
             self.keys.push(Key { name, nature });
             self.commits.push(Vec::new());
             let version = rng.chance(7, 8).then(|| self.draw_version(scenario, rng));

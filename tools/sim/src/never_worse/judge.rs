@@ -12,6 +12,7 @@ use nilas_base::{ByteRange, Clock, MIB, Monotonic};
 use super::client::{Get, Spelling};
 use super::scenario::{PREFIXES, Scenario};
 use crate::history::VersionId;
+use crate::key::UUID;
 
 /// The node may fetch this multiple of the bytes that clients take.
 const TAKEN_MULTIPLE: u64 = 2;
@@ -103,7 +104,7 @@ impl Judge {
         let number = self.objects.len() as u64 + 1;
         let is_table_root = PREFIXES[prefix].starts_with("db/") && !PREFIXES[prefix].contains('=');
         let folder = if is_table_root { "data/" } else { "" };
-        let key = format!("{}{folder}{number}.parquet", PREFIXES[prefix]);
+        let key = format!("{}{folder}{number}-{UUID}.parquet", PREFIXES[prefix]);
         let object = Object { key: key.clone(), prefix, version: VersionId(number), length };
         self.objects.insert(key, (object.clone(), Balance::default()));
         object

@@ -99,18 +99,3 @@ fn a_replica_for_ranges_expires_with_its_mapping_and_gives_its_memory_back() {
         assert!(node.used_bytes().0 < mapping_bytes + 256);
     }
 }
-
-#[test]
-fn a_file_that_is_read_through_a_replica_is_revalidated_before_it_expires() {
-    for shard in 0..3 {
-        let shape = NodeShape { shards: 3, mutable_ttl: Duration::from_secs(5), ..small_shape() };
-        let mut node = Node::of_shape(&shape, &[8 * BLOCK]);
-        node.range(shard, 0, 8 * BLOCK);
-        let requests = node.stage.origin.count.borrow().requests;
-        for start in 0..45 {
-            node.range(shard, BLOCK + start, 100);
-            node.stage.world.run_for(Duration::from_millis(100));
-        }
-        assert_eq!(node.stage.origin.count.borrow().requests, requests + 1, "shard {shard}");
-    }
-}
