@@ -48,6 +48,8 @@ pub enum Mutation {
     RefillDuringPurge,
     /// A donor waits without limit for a fill that may be waiting for its donee.
     DonorWaitsForDonee,
+    /// If all configured credentials share one identity, their clients need no permit.
+    OneIdentityNeedsNoPermit,
 }
 
 impl Mutation {
@@ -101,6 +103,7 @@ impl Mutation {
             Mutation::PeerMappingNeverExpires => "peer-mapping-never-expires",
             Mutation::RefillDuringPurge => "refill-during-purge",
             Mutation::DonorWaitsForDonee => "donor-waits-for-donee",
+            Mutation::OneIdentityNeedsNoPermit => "one-identity-needs-no-permit",
         }
     }
 

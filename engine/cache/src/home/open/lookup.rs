@@ -11,6 +11,7 @@ use nilas_origin::Signer;
 use crate::call::{EtagHash, Permit, Validity};
 use crate::cluster::millis;
 use crate::home::persist;
+use crate::mutation::Mutation;
 use crate::object::freshness::{Mutability, Verdict};
 use crate::object::identity::{NameRef, ObjectName};
 use crate::object::mapping::{EMPTY_ETAG, Entry, Freshness, Mapping};
@@ -79,7 +80,7 @@ fn fresh(shard: &Shard, name: NameRef<'_>, signer: &Signer, when: Use) -> Option
     }
     if is_void(shard, entry)
         || shard.is_held(name, entry.mapping.home_hash)
-        || !is_allowed(entry, signer, now)
+        || !(is_allowed(entry, signer, now) || is_permit_skipped(shard, signer))
         || (shard.cluster.is_some()
             && (!is_confirmed(shard, entry) || (when != Use::InOutage && entry.lease_until <= now)))
     {
@@ -102,6 +103,12 @@ fn fresh(shard: &Shard, name: NameRef<'_>, signer: &Signer, when: Use) -> Option
             Verdict::Contradicted => false,
         };
     is_accepted.then(|| Arc::clone(&entry.mapping))
+}
+
+fn is_permit_skipped(shard: &Shard, signer: &Signer) -> bool {
+    Mutation::OneIdentityNeedsNoPermit.is_planted()
+        && matches!(signer, Signer::Key(_))
+        && shard.access.current().grants().iter().all(|grant| grant.signer == *signer)
 }
 
 /// Whether a glob or a catalog says that the object is immutable, so that it needs no confirmation. If so, the next hits
