@@ -5,11 +5,13 @@ pub mod answer;
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use nilas_net::chunked::{ChunkedDecoder, Step};
 use nilas_net::sigv4::{PayloadHash, SigningIdentity, ToSign, sign};
+use nilas_origin::SigningKey;
 use nilas_shards::{Buffer, Reactor, Socket};
 
 use crate::node::{ADDRESS, KEYS};
@@ -38,12 +40,21 @@ pub struct Ask {
     pub headers: Vec<(&'static str, String)>,
     /// Its body's length in bytes.
     pub body_bytes: u64,
+    /// What it is signed with, if not the key that acts as the node.
+    pub credentials: Option<Arc<SigningKey>>,
 }
 
 impl Ask {
     /// One without a body.
     pub fn new(method: &'static str, path: String) -> Ask {
-        Ask { method, path, query: String::new(), headers: Vec::new(), body_bytes: 0 }
+        Ask {
+            method,
+            path,
+            query: String::new(),
+            headers: Vec::new(),
+            body_bytes: 0,
+            credentials: None,
+        }
     }
 
     /// With one header more.
@@ -109,10 +120,11 @@ impl Connection {
 
     /// The head of a request, signed now.
     pub fn head(&self, ask: &Ask) -> String {
+        let key = ask.credentials.as_deref();
         let identity = SigningIdentity {
-            access_key: KEYS.0,
-            secret: KEYS.1,
-            session_token: None,
+            access_key: key.map_or(KEYS.0, |key| &key.access_key),
+            secret: key.map_or(KEYS.1, |key| &key.secret_key),
+            session_token: key.and_then(|key| key.session_token.as_deref()),
             region: "us-east-1",
         };
         let plain: Vec<(&str, &[u8])> =

@@ -2,12 +2,14 @@
 //! any node while `fault` crashes, pauses and partitions them. The faults then end, the members must agree, and every
 //! key is read through every node. `judge` checks each response against `history`; `scenario` draws the rest.
 
+pub mod defaults;
 pub mod donor;
 pub(crate) mod fault;
 pub(crate) mod history;
 mod judge;
 pub(crate) mod node;
 mod origin;
+mod rights;
 pub(crate) mod scenario;
 pub(crate) mod timeline;
 pub mod traffic;
@@ -23,6 +25,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use nilas_base::{Monotonic, Rng};
+use nilas_config::Config;
 use nilas_origin::OriginQueue;
 use nilas_shards::{ClockSkew, Reactor, SimulatedWorld};
 use nilas_wal::StreamSettings;
@@ -81,6 +84,9 @@ pub fn run(seed: u64, size: Size, mistake: Option<Mistake>, keeps_journal: bool)
 pub(crate) trait Backend {
     /// Starts to serve the origin requests of a process.
     fn serve(self: Rc<Self>, process: ProcessId, queue: OriginQueue);
+
+    /// Changes the configuration of a new process.
+    fn configure(&self, _config: &mut Config) {}
 
     /// Opens the store of a machine for a new process, whose shape it may change.
     fn open_store(&self, _machine: usize, _shape: &mut NodeShape) -> Option<WriteBack> {

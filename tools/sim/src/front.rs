@@ -9,6 +9,7 @@ mod response;
 use std::cell::RefCell;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderName, HeaderValue, Method};
@@ -18,13 +19,14 @@ use nilas_net::hop;
 use nilas_net::percent::{Plus, decode};
 use nilas_origin::{
     Addressing, CredentialSource, OriginPort, OriginRequest, OriginSettings, RequestBody,
-    S3Settings, Signer, VendedKeys, build_one,
+    S3Settings, Signer, SigningKey, VendedKeys, build_one,
 };
 use nilas_shards::{Listener, Reactor, Socket};
 use tokio::sync::Notify;
 
 /// The address of every front. Each has its own port.
 pub(crate) const FRONT_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 168, 0, 2));
+const NODE_ACCESS_KEY: &str = "AKORIGIN";
 /// The longest that a front refuses connections after its origin was unreachable.
 const REFUSAL_US_MAX: u64 = 20_000;
 /// The longest idle timeout, if a connection has one. It is close to the pauses between a client's requests.
@@ -61,7 +63,7 @@ pub(crate) fn start(reactor: &Reactor, origin: OriginPort, clock: &Clock, seed: 
         region: "us-east-1".to_owned(),
         addressing: Addressing::Path,
         credentials: CredentialSource::Keys {
-            access_key: "AKORIGIN".to_owned(),
+            access_key: NODE_ACCESS_KEY.to_owned(),
             secret_key: "origin-secret".to_owned(),
             session_token: None,
         },
@@ -151,9 +153,20 @@ async fn receive_request(socket: &Socket) -> Option<OriginRequest> {
     }
 }
 
+/// Whose access key a request names. The signature is not verified.
+fn signer_of(head: &RequestHead<'_>) -> Signer {
+    let proof = head.header("authorization").expect("the node signs its requests");
+    let proof = String::from_utf8_lossy(proof);
+    let access_key = proof.split(['=', '/']).nth(1).expect("a signature names its key");
+    if access_key == NODE_ACCESS_KEY {
+        return Signer::Node;
+    }
+    let access_key = access_key.to_owned();
+    Signer::Key(Arc::new(SigningKey { access_key, secret_key: String::new(), session_token: None }))
+}
+
 fn request_of(head: &RequestHead<'_>) -> OriginRequest {
     assert!(matches!(head.body(), BodyLength::None | BodyLength::Bytes(0)), "a read has no body");
-    assert!(head.header("authorization").is_some(), "the node signs its requests");
     let path = &head.path_raw()[1..];
     let (bucket, key_raw) = path.split_once('/').unwrap_or((path, ""));
     let mut key = Vec::new();
@@ -170,7 +183,7 @@ fn request_of(head: &RequestHead<'_>) -> OriginRequest {
         key: Some(key).filter(|key| !key.is_empty()),
         path_raw: head.path_raw().to_owned(),
         query_raw: head.query_raw().to_owned(),
-        signer: Signer::Node,
+        signer: signer_of(head),
         headers: headers.collect(),
         body: RequestBody::Empty,
     }

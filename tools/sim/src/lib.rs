@@ -4,6 +4,7 @@
 //! Begin at `run` for one seed; at `judge` for what is right; at `scenario` for what can go wrong.
 //! `cluster` runs several nodes together, and `write_back` gives them stores, block devices and WAL streams.
 //! `never_worse` checks that a node costs its clients little more than no cache.
+//! `cluster::defaults` checks that nodes with default settings respond as the origin would.
 //! `front` puts any origin behind HTTP.
 
 pub mod batch;

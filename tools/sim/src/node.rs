@@ -18,6 +18,7 @@ use nilas_cache::tasks;
 use nilas_config::{ClientCredential, Config, Inputs, Order, load};
 use nilas_engine::node::assembly::{Plan, ShardParts};
 use nilas_origin::{OriginPort, OriginQueue, PortLimits};
+use nilas_service::access::SessionIssuer;
 use nilas_service::settings::WriteAllocate;
 use nilas_shards::area::AreaPolicies;
 use nilas_shards::eviction::EvictionKind;
@@ -180,6 +181,9 @@ pub(crate) fn assemble_at(
         .with_hot_reads_min(shape.hot_reads_min)
         .with_seed(shape.seed)
         .with_wal(placement.wal.cloned());
+    if let Some(secret) = &placement.config.auth.session_secret {
+        plan.access().trust(SessionIssuer::of_secret(secret));
+    }
     if let Some(cluster) = cluster {
         plan = plan.with_cluster(cluster.clone());
     }
@@ -298,7 +302,7 @@ fn with_area(store_bytes: u64, area_bytes: Option<u64>, sector_bytes: u64) -> u6
 }
 
 /// The defaults, which take longer to load than a node takes to assemble.
-static DEFAULTS: LazyLock<Config> = LazyLock::new(|| {
+pub(crate) static DEFAULTS: LazyLock<Config> = LazyLock::new(|| {
     let order = load(&Inputs { cores: 1, ..Inputs::default() });
     let Ok(Order::Run { config, .. }) = order else { panic!("the defaults are valid: {order:?}") };
     *config

@@ -1,7 +1,7 @@
 //! Whole clusters: a seed repeats exactly, and the judge finds each planted fault.
 //! `cargo verify` runs many more seeds through `cargo sim --cluster`.
 
-use nilas_sim::cluster::{Size, run, traffic};
+use nilas_sim::cluster::{Size, defaults, run, traffic};
 
 #[test]
 fn one_seed_gives_one_run_and_another_seed_another() {
@@ -15,6 +15,19 @@ fn one_seed_gives_one_run_and_another_seed_another() {
         assert_eq!(trace(seed), trace(seed), "seed {seed}");
     }
     assert_ne!(trace(7).0, trace(8).0);
+}
+
+#[test]
+fn a_seed_with_default_settings_repeats() {
+    let trace = |seed| {
+        let outcome = defaults::run(seed, None, true);
+        assert_eq!(outcome.violations, Vec::<String>::new(), "seed {seed}");
+        assert!(outcome.answers > 0, "seed {seed} reads something");
+        (outcome.trace_hash, outcome.journal)
+    };
+    for seed in 1..=6 {
+        assert_eq!(trace(seed), trace(seed), "seed {seed}");
+    }
 }
 
 /// The planted fault shows that the seed still reaches the case.

@@ -5,6 +5,7 @@
 use nilas_cache::mutation::Mutation;
 use nilas_shards::mutation::{DiskMutation, JournalMutation, ReshardMutation};
 use nilas_sim::batch::{Batch, one, one_resharding, play};
+use nilas_sim::cluster::defaults;
 use nilas_sim::flood::Flood;
 use nilas_sim::mistake::{Mistake, plant};
 use nilas_sim::never_worse::{self, Fault};
@@ -87,6 +88,21 @@ fn each_check_of_never_worse_finds_its_planted_fault() {
             |seed, planted| never_worse::run(seed, DeviceShare::Half, planted, false).0.violations;
         let is_found = |seed| violations(seed, Some(fault)).iter().any(|it| it.contains(words));
         let seed = (first_seed..first_seed + 50).find(|seed| is_found(*seed));
+        let seed = seed.unwrap_or_else(|| panic!("{fault:?} is not found"));
+        assert_eq!(violations(seed, None), Vec::<String>::new(), "seed {seed}");
+    }
+}
+
+#[test]
+fn the_comparison_with_the_origin_finds_a_stale_read_and_both_leaks() {
+    for (fault, words) in [
+        (defaults::Fault::MutableTtl, "it is stale"),
+        (defaults::Fault::ChecksByTable, "has never allowed"),
+        (defaults::Fault::OneIdentityNeedsNoPermit, "has never allowed"),
+    ] {
+        let violations = |seed, planted| defaults::run(seed, planted, false).violations;
+        let is_found = |seed| violations(seed, Some(fault)).iter().any(|it| it.contains(words));
+        let seed = (1..=100).find(|seed| is_found(*seed));
         let seed = seed.unwrap_or_else(|| panic!("{fault:?} is not found"));
         assert_eq!(violations(seed, None), Vec::<String>::new(), "seed {seed}");
     }

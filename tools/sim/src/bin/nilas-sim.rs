@@ -11,7 +11,7 @@ use nilas_cache::cluster::MEMBERS_MAX;
 use nilas_ec::mutation::{Loss, plant_loss};
 use nilas_shards::mutation::ReshardMutation;
 use nilas_sim::batch::{Batch, Tally, one, one_resharding, play_until};
-use nilas_sim::cluster::{self, Size, traffic};
+use nilas_sim::cluster::{self, Size, defaults, traffic};
 use nilas_sim::device::DeviceCounts;
 use nilas_sim::mistake::Mistake;
 use nilas_sim::never_worse::{self, Fault};
@@ -74,6 +74,9 @@ struct Arguments {
     /// Holds two to six nodes to the manual's promises while they are stopped, drained and destroyed.
     #[arg(long, conflicts_with_all = ["devices", "reshard", "mutation", "cluster", "write_back", "block", "wal", "never_worse"])]
     promises: bool,
+    /// Checks that one to three nodes with default settings respond as the origin alone could have.
+    #[arg(long, conflicts_with_all = ["devices", "reshard", "cluster", "write_back", "block", "wal", "never_worse", "promises"])]
+    defaults: bool,
 }
 
 impl Arguments {
@@ -100,6 +103,7 @@ impl Arguments {
     /// The flags that decide what a seed runs.
     fn flags(&self) -> String {
         match (self.cluster, self.size(), self.devices) {
+            _ if self.defaults => " --defaults".to_owned(),
             _ if self.promises => " --promises".to_owned(),
             _ if self.write_back => " --write-back".to_owned(),
             _ if self.block => " --block".to_owned(),
@@ -143,6 +147,9 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse_from(std::env::args().filter(|argument| argument != "--"));
     if arguments.never_worse {
         return run_never_worse(&arguments);
+    }
+    if arguments.defaults {
+        return run_defaults(&arguments);
     }
     if arguments.promises {
         return run_promises(&arguments);
@@ -230,6 +237,21 @@ fn run_never_worse(arguments: &Arguments) -> ExitCode {
     code
 }
 
+fn run_defaults(arguments: &Arguments) -> ExitCode {
+    let planted = arguments.mutation.as_deref();
+    let fault = defaults::Fault::ALL.into_iter().find(|it| planted == Some(it.name()));
+    if let Some(name) = planted.filter(|_| fault.is_none()) {
+        let known = defaults::Fault::ALL.map(defaults::Fault::name);
+        println!("--defaults has no mutation called {name}; there are {}", known.join(", "));
+        return ExitCode::FAILURE;
+    }
+    let run_seed = |seed| defaults::run(seed, fault, arguments.journal);
+    if arguments.journal {
+        return print_journal(&run_seed(arguments.first_seed));
+    }
+    report(&play_until(&arguments.batch(None), planted.is_some(), run_seed), arguments)
+}
+
 fn run_promises(arguments: &Arguments) -> ExitCode {
     if arguments.journal {
         return print_journal(&promises::run(arguments.first_seed, true));
@@ -287,7 +309,7 @@ fn report(tally: &Tally, arguments: &Arguments) -> ExitCode {
         println!("wrong in seeds {wrong_seeds:?}");
     }
     let has_stores = arguments.write_back || arguments.block || arguments.wal || arguments.promises;
-    if !arguments.cluster && !has_stores {
+    if !arguments.cluster && !arguments.defaults && !has_stores {
         tell(&tally.device);
     }
     if (wrong > 0) == mutation.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

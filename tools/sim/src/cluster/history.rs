@@ -5,6 +5,7 @@ use bytes::Bytes;
 use nilas_base::{ByteRange, Monotonic, Rng};
 use nilas_cache::object::purge_log::PurgeScope;
 
+use super::rights::{Access, Identity, Rights};
 use super::scenario::Scenario;
 use super::timeline::{NEVER, Period, ProcessId, Timeline};
 use crate::content::bytes_of;
@@ -53,6 +54,17 @@ pub(crate) struct Purged {
     pub generations: Vec<u8>,
 }
 
+/// A response in which the origin has shown a node the current version of an object.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Confirmation {
+    pub write: WriteId,
+    pub node: ProcessId,
+    pub identity: Identity,
+    /// What that identity was allowed then.
+    pub access: Access,
+    pub at: Monotonic,
+}
+
 /// What a run has seen so far.
 #[derive(Default)]
 pub(crate) struct History {
@@ -62,6 +74,8 @@ pub(crate) struct History {
     /// For each key, the writes that took effect, in that order. There is always a first.
     pub commits: Vec<Vec<WriteId>>,
     pub purges: Vec<Purged>,
+    pub rights: Rights,
+    pub confirmations: Vec<Confirmation>,
     pub timeline: Timeline,
     /// Responses that were judged.
     pub responses: u64,
@@ -81,11 +95,18 @@ impl History {
         for number in 0..count {
             let (prefix, nature) = kinds[(first_kind + number) % kinds.len()];
             let name = format!("{prefix}{number}-{}-{UUID}.avro", rng.below(1000));
-            self.keys.push(Key { name, nature });
-            self.commits.push(Vec::new());
-            let version = rng.chance(7, 8).then(|| self.draw_version(scenario, rng));
-            self.bypass(KeyId(number), version, Monotonic(0));
+            self.add_key(Key { name, nature }, scenario, rng);
         }
+    }
+
+    /// Adds a key, which probably exists.
+    pub(crate) fn add_key(&mut self, key: Key, scenario: &Scenario, rng: &mut Rng) -> KeyId {
+        let id = KeyId(self.keys.len());
+        self.keys.push(key);
+        self.commits.push(Vec::new());
+        let version = rng.chance(7, 8).then(|| self.draw_version(scenario, rng));
+        self.bypass(id, version, Monotonic(0));
+        id
     }
 
     pub(crate) fn violation(&mut self, what: &str) {
@@ -144,6 +165,14 @@ impl History {
     pub(crate) fn bypass(&mut self, key: KeyId, version: Option<VersionId>, now: Monotonic) {
         let write = self.begin_write(key, version, None, now);
         self.commit(write, now);
+    }
+
+    /// The writes that a key could have shown at a moment: several if they took effect just then.
+    pub(crate) fn current_at(&self, key: KeyId, at: Monotonic) -> impl Iterator<Item = WriteId> {
+        let commits = &self.commits[key.0];
+        let earlier = commits.partition_point(|id| self.writes[id.0].committed < at);
+        let commits = commits[earlier.saturating_sub(1)..].iter().copied();
+        commits.take_while(move |id| self.writes[id.0].committed <= at)
     }
 
     /// The last write to a key that took effect, and the version that it left.

@@ -21,7 +21,7 @@ const DEATH_TIME_MAX: Duration = Duration::from_secs(10);
 /// A mapping's lifetime starts when the response arrives, and a read may join a request that is already waiting.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(1);
 /// How long after an outage a node's circuit breaker may keep it from asking the origin.
-const BREAKER_TIME_MAX: Duration = Duration::from_secs(10);
+pub(super) const BREAKER_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A finished read.
 #[derive(Debug)]
@@ -45,7 +45,11 @@ impl Judge<'_> {
         let is_empty = |version| wanted(range, self.history.length(version)) == Wanted::Nothing;
         // Without a version in the response, the latest state that explains it is the most favourable.
         let position = match answer.head.status {
-            200 | 206 => self.check_object(read, answer)?,
+            200 | 206 => {
+                let position = self.check_object(read, answer)?;
+                self.check_end(read, answer, position + 1 < self.commits(read.key).len())?;
+                position
+            }
             404 => self.latest(read, |it| it.is_none()).ok_or("the key has always existed")?,
             416 => self.latest(read, |it| it.is_some_and(is_empty)).ok_or("the range was valid")?,
             500..=599 if self.scenario.lost_one_in.is_some() => return Ok(()),
@@ -63,7 +67,7 @@ impl Judge<'_> {
     }
 
     /// Returns the position, among the key's commits, of the write that the response shows.
-    fn check_object(&self, read: &Read, answer: &Answer) -> Result<usize, String> {
+    pub(super) fn check_object(&self, read: &Read, answer: &Answer) -> Result<usize, String> {
         let head = &answer.head;
         let named = head.header(WRITE_HEADER).and_then(|it| it.parse().ok()).map(WriteId);
         let commits = self.commits(read.key);
@@ -86,13 +90,23 @@ impl Judge<'_> {
             return Err(format!("its headers do not describe {slice:?} of {length} bytes"));
         }
         self.check_bytes(read, version, slice.start, &answer.body)?;
-        let may_end_early = position + 1 < commits.len()
+        Ok(position)
+    }
+
+    /// A body may end early if the origin no longer gives the rest of it, or if the origin or the node fails.
+    pub(super) fn check_end(
+        &self,
+        read: &Read,
+        answer: &Answer,
+        is_gone: bool,
+    ) -> Result<(), String> {
+        let may_end_early = is_gone
             || self.scenario.lost_one_in.is_some()
             || self.history.timeline.ended_at(read.node) != NEVER;
         if !answer.is_whole && !may_end_early {
-            return Err(format!("only {} of {} bytes came", answer.body.len(), slice.len()));
+            return Err(format!("only {} bytes of its body came", answer.body.len()));
         }
-        Ok(position)
+        Ok(())
     }
 
     fn purges(&self, read: &Read) -> impl Iterator<Item = &Purged> {

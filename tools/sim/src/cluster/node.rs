@@ -208,6 +208,7 @@ impl Run {
         let wal = wal.map(|(it, entry)| Wal::new(vec![entry], it.durable(), shape.shards));
         let mut config = node::config(&shape);
         config.cache.immutable_globs = vec![Glob::new(scene.scenario.immutable_glob)];
+        self.backend.configure(&mut config);
         let settings = ClusterSettings {
             name: format!("node-{number}"),
             advertise: SocketAddr::new(machine.ip, PEER_PORT),

@@ -13,16 +13,56 @@ use nilas_origin::{
     Replier, RequestBody,
 };
 
-use super::history::WRITE_HEADER;
+use super::history::{Confirmation, History, WRITE_HEADER};
+use super::rights::{Access, Identity};
 use super::timeline::ProcessId;
 use super::{Backend, Scene};
-use crate::history::WriteId;
+use crate::history::{VersionId, WriteId};
 use crate::judge::range::{Wanted, wanted};
-use crate::key::KeyId;
+use crate::key::{Key, KeyId};
 use crate::scenario::happens;
 
 /// How long after its lost response a write may take effect. It is less than any hold.
 const LATE_US_MAX: u64 = 1_500_000;
+
+/// The parts of a read that its response depends on.
+#[derive(Clone, Copy)]
+pub(super) struct Query<'a> {
+    pub is_head: bool,
+    pub range: Option<&'a str>,
+    pub if_match: Option<&'a str>,
+    pub if_none_match: Option<&'a str>,
+}
+
+impl Query<'_> {
+    /// The origin's status and the bytes that it describes, if `write` is the key's last.
+    pub(super) fn outcome(
+        self,
+        history: &History,
+        write: WriteId,
+        access: Access,
+    ) -> (u16, ByteRange) {
+        let nothing = ByteRange::new(0, 0);
+        if access == Access::Denied {
+            return (403, nothing);
+        }
+        let Some(version) = history.writes[write.0].version else { return (404, nothing) };
+        let (etag, length) = (version.etag(), history.length(version));
+        match wanted(self.range, length) {
+            _ if self.if_match.is_some_and(|it| it != etag) => (412, nothing),
+            _ if self.if_none_match == Some(&etag) => (304, nothing),
+            Wanted::Nothing => (416, nothing),
+            _ if access == Access::WithoutKmsKey && !self.is_head && length > 0 => (403, nothing),
+            Wanted::Whole => (200, ByteRange::new(0, length)),
+            Wanted::Slice(slice) => (206, slice),
+        }
+    }
+}
+
+/// How a listing shows an object.
+pub(super) fn list_entry(key: &Key, version: VersionId) -> String {
+    format!("<Contents><Key>{}</Key><ETag>{}</ETag></Contents>", key.name, version.etag())
+}
 
 /// See the module.
 pub(crate) struct Origin {
@@ -59,6 +99,9 @@ impl Origin {
                     .scene
                     .reactor
                     .spawn(async move { origin.read(node, key, &request, replier).await }),
+                (None, &Method::GET) if name.is_none() => {
+                    self.scene.reactor.spawn(async move { origin.list(&request, replier).await });
+                }
                 (Some(_), &Method::PUT | &Method::DELETE) => {
                     self.scene.spawn(async move { origin.write(request, replier).await });
                 }
@@ -78,12 +121,13 @@ impl Origin {
 
     async fn read(&self, node: ProcessId, key: KeyId, request: &OriginRequest, replier: Replier) {
         self.delay().await;
-        let (mut answer, bytes) = self.evaluate(key, request);
+        let (mut answer, bytes) = self.evaluate(node, key, request);
         self.scene.note(|| {
             let asked = ["range", "if-match", "if-none-match"].map(|name| header(request, name));
             let (status, write) = (answer.status, answer.headers.get(WRITE_HEADER));
             let (method, path) = (&request.method, &request.path_raw);
-            format!("  origin: {method} {path} {asked:?} by {node:?}: {status} {write:?}")
+            let identity = Identity::of(&request.signer);
+            format!("  origin: {method} {path} {asked:?} by {node:?} as {identity:?}: {status} {write:?}")
         });
         self.delay().await;
         if bytes.is_empty() || request.method == Method::HEAD {
@@ -108,27 +152,58 @@ impl Origin {
         }
     }
 
+    async fn list(&self, request: &OriginRequest, replier: Replier) {
+        self.delay().await;
+        let prefix = nilas_net::query::find(&request.query_raw, "prefix");
+        let prefix = prefix.and_then(|pair| pair.decoded().ok()).unwrap_or_default();
+        let entries: String = {
+            let history = self.scene.history.borrow();
+            let keys = history.keys.iter().enumerate();
+            keys.filter(|(_, key)| key.name.starts_with(&*prefix))
+                .filter_map(|(id, key)| Some(list_entry(key, history.current(KeyId(id)).1?)))
+                .collect()
+        };
+        let xml = format!("<ListBucketResult>{entries}</ListBucketResult>");
+        let head = response(200, &[("content-length", xml.len().to_string())]);
+        let (length, body) = (Some(xml.len() as u64), AnswerBody::whole(xml.into()));
+        self.delay().await;
+        replier.reply(Ok(OriginAnswer { length, body, ..head }));
+    }
+
     /// The response to a read at this moment, and its body.
-    fn evaluate(&self, key: KeyId, request: &OriginRequest) -> (OriginAnswer, Bytes) {
-        let history = self.scene.history.borrow();
-        let (write, Some(version)) = history.current(key) else {
-            return (response(404, &[("content-length", "0".to_owned())]), Bytes::new());
+    fn evaluate(
+        &self,
+        node: ProcessId,
+        key: KeyId,
+        request: &OriginRequest,
+    ) -> (OriginAnswer, Bytes) {
+        let mut history = self.scene.history.borrow_mut();
+        let ((write, version), identity) = (history.current(key), Identity::of(&request.signer));
+        let access = history.rights.current(identity, key);
+        let query = Query {
+            is_head: request.method == Method::HEAD,
+            range: header(request, "range"),
+            if_match: header(request, "if-match"),
+            if_none_match: header(request, "if-none-match"),
         };
+        let (status, slice) = query.outcome(&history, write, access);
+        let Some(version) = version.filter(|_| status != 403) else {
+            return (response(status, &[("content-length", "0".to_owned())]), Bytes::new());
+        };
+        if status < 400 {
+            let at = self.scene.now();
+            history.confirmations.push(Confirmation { write, node, identity, access, at });
+        }
         let (etag, length) = (version.etag(), history.length(version));
-        let (status, slice) = match wanted(header(request, "range"), length) {
-            _ if header(request, "if-match").is_some_and(|it| it != etag) => (412, None),
-            _ if header(request, "if-none-match") == Some(&etag) => (304, None),
-            Wanted::Whole => (200, Some(ByteRange::new(0, length))),
-            Wanted::Slice(slice) => (206, Some(slice)),
-            Wanted::Nothing => (416, None),
-        };
-        let slice = slice.unwrap_or(ByteRange::new(0, 0));
         let mut headers = vec![
             ("etag", etag),
             ("content-length", slice.len().to_string()),
             ("last-modified", "Wed, 01 Jan 2025 00:00:00 GMT".to_owned()),
             (WRITE_HEADER, write.0.to_string()),
         ];
+        if history.rights.encrypted.contains(&key) {
+            headers.push(("x-amz-server-side-encryption", "aws:kms".to_owned()));
+        }
         headers.extend(match status {
             206 => {
                 Some(("content-range", format!("bytes {}-{}/{length}", slice.start, slice.end - 1)))

@@ -2,10 +2,12 @@
 //! start together, so that requests race, and each reads what it has just written through another node.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use nilas_base::{ByteRange, Monotonic, Rng};
 use nilas_cache::object::purge_log::{Purge, PurgeScope};
+use nilas_origin::SigningKey;
 
 use super::Scene;
 use super::history::{Purged, WRITE_HEADER};
@@ -31,9 +33,9 @@ const SIDE_READS: usize = 2;
 const FINAL_READERS_MAX: usize = 8;
 
 /// One client.
-struct Client {
-    scene: Rc<Scene>,
-    rng: Rng,
+pub(super) struct Client {
+    pub scene: Rc<Scene>,
+    pub rng: Rng,
 }
 
 /// Works until `end`.
@@ -89,11 +91,11 @@ impl Client {
     }
 
     /// As a load balancer does. It needs a while to notice that a node is paused.
-    fn draw_node(&mut self) -> Option<Rc<Process>> {
+    pub(super) fn draw_node(&mut self) -> Option<Rc<Process>> {
         let takes_paused = self.rng.chance(1, 8);
         let running = self.scene.running.borrow();
         let is_ready = |node: &&Rc<Process>| {
-            node.cluster.is_ready()
+            (self.scene.scenario.is_standalone || node.cluster.is_ready())
                 && !node.is_closed.get()
                 && (takes_paused || !node.host.is_paused())
         };
@@ -101,11 +103,11 @@ impl Client {
         ready.get(self.rng.below(ready.len().max(1) as u64) as usize).map(|it| Rc::clone(it))
     }
 
-    fn ask(&self, method: &'static str, key: KeyId) -> Ask {
+    pub(super) fn ask(&self, method: &'static str, key: KeyId) -> Ask {
         Ask::new(method, self.scene.history.borrow().keys[key.0].path())
     }
 
-    fn draw_read(&mut self, key: KeyId) -> Ask {
+    pub(super) fn draw_read(&mut self, key: KeyId) -> Ask {
         let kind = self.rng.below(6);
         let mut ask = self.ask(if kind == 0 { "HEAD" } else { "GET" }, key);
         if kind > 2 {
@@ -133,7 +135,7 @@ impl Client {
     }
 
     /// Sends one request on a connection of its own. Only a node that has ended may leave it unanswered.
-    async fn request(
+    pub(super) async fn request(
         &self,
         node: &Process,
         ask: &Ask,
@@ -160,7 +162,7 @@ impl Client {
     }
 
     /// A new version, the current one again with new metadata, or a delete.
-    fn draw_content(&mut self, key: KeyId) -> Option<VersionId> {
+    pub(super) fn draw_content(&mut self, key: KeyId) -> Option<VersionId> {
         let mut history = self.scene.history.borrow_mut();
         match (self.rng.below(6), history.current(key).1) {
             (0, _) => None,
@@ -187,16 +189,33 @@ impl Client {
         if is_mutable && happens(&mut self.rng, scene.scenario.bypass_one_in) {
             return self.bypass(key);
         }
+        let Some((id, period)) = self.send_write(node, key, None).await else { return };
+        if !scene.history.borrow().timeline.is_settled(period) {
+            scene.spawn(note_witnesses(Rc::clone(&scene), Rc::clone(node), id));
+            // A node that has heard of the write may now take the old mapping from one that has not.
+            self.spawn_reads(key, WITNESS_DELAY);
+        }
+    }
+
+    /// Writes through a node, and checks the response. `None` if there was none.
+    pub(super) async fn send_write(
+        &mut self,
+        node: &Process,
+        key: KeyId,
+        credentials: Option<Arc<SigningKey>>,
+    ) -> Option<(WriteId, Period)> {
+        let scene = Rc::clone(&self.scene);
         let version = self.draw_content(key);
         let id = scene.history.borrow_mut().begin_write(key, version, Some(node.id), scene.now());
         let method = if version.is_some() { "PUT" } else { "DELETE" };
         let mut ask = self.ask(method, key).header(WRITE_HEADER, id.0.to_string());
+        ask.credentials = credentials;
         ask.body_bytes = version.map_or(0, |version| scene.history.borrow().length(version));
         let (period, answer) = self.request(node, &ask, version).await;
         let mut history = scene.history.borrow_mut();
         let write = &mut history.writes[id.0];
         (write.period, write.is_answered) = (period, answer.is_some());
-        let Some(answer) = answer else { return };
+        let answer = answer?;
         let is_right = match answer.head.status {
             200 | 204 => write.committed != NEVER,
             500..=599 => scene.scenario.lost_one_in.is_some(),
@@ -206,11 +225,7 @@ impl Client {
             let described = describe(node, &ask, period, Some(&answer));
             history.violation(&format!("{described}: the origin did not respond so"));
         }
-        if !history.timeline.is_settled(period) {
-            scene.spawn(note_witnesses(Rc::clone(&scene), Rc::clone(node), id));
-            // A node that has heard of the write may now take the old mapping from one that has not.
-            self.spawn_reads(key, WITNESS_DELAY);
-        }
+        Some((id, period))
     }
 
     /// Reads a key through a few nodes, each at some time within `window`.
@@ -293,7 +308,12 @@ async fn note_witnesses(scene: Rc<Scene>, node: Rc<Process>, write: WriteId) {
     scene.history.borrow_mut().writes[write.0].witnesses = witnesses.map(|it| it.id).collect();
 }
 
-fn describe(node: &Process, ask: &Ask, period: Period, answer: Option<&Answer>) -> String {
+pub(super) fn describe(
+    node: &Process,
+    ask: &Ask,
+    period: Period,
+    answer: Option<&Answer>,
+) -> String {
     let head = answer.map(|it| (it.head.status, it.head.header(WRITE_HEADER), it.is_whole));
     let (start_us, end_us) = (period.start.0 / 1000, period.end.0 / 1000);
     let Ask { method, path, headers, .. } = ask;

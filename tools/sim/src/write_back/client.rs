@@ -232,7 +232,7 @@ fn error_code(answer: &Answer) -> String {
 }
 
 fn describe(node: &Process, ask: &Ask, start: Monotonic, answer: Option<&Answer>) -> String {
-    let Ask { method, path, query, headers, body_bytes } = ask;
+    let Ask { method, path, query, headers, body_bytes, .. } = ask;
     let got = answer.map_or("nothing".to_owned(), |answer| {
         let [write, etag] = [WRITE_HEADER, "etag"].map(|it| answer.head.header(it).unwrap_or("-"));
         let message = (answer.head.status >= 400).then(|| xml::text(&body_text(answer), "Message"));
