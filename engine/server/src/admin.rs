@@ -6,6 +6,7 @@ mod block;
 mod catalog;
 mod cluster;
 mod configured;
+mod folders;
 mod heat;
 mod hint;
 mod lifecycle;

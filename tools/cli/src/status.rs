@@ -1,6 +1,7 @@
 //! `nilas status`: health, tiers, hit ratio, origin savings and size estimate of one or more nodes since they
 //! started. A node that fails is shown beside the others and sets the exit code.
 
+mod folders;
 pub(crate) mod sample;
 mod savings;
 mod sizing;
@@ -18,6 +19,7 @@ use crate::admin::{AdminPort, NodesArguments, ask_all, list, number, text};
 use crate::exit::{Exit, Failure, Report};
 use crate::output::{Style, escape, json_text, percent_text, size_text, table};
 use crate::write_back::backlog::figures_text;
+use folders::Advice;
 use sample::{Sample, Tier, Traffic, tiers, tiers_text};
 use savings::{Savings, money_text, reprice};
 use tables::Balances;
@@ -67,12 +69,17 @@ impl StatusArguments {
         let nodes: Vec<Node> = ports.iter().zip(&results).collect();
         let samples: Vec<&Sample> = results.iter().flatten().collect();
         let (total, balances) = (Summary::of(&samples), Balances::of(&samples));
+        let has_all_nodes = samples.len() == nodes.len() && balances.missing_members.is_empty();
+        let advice = Advice::of(&samples, has_all_nodes);
         let text = match json {
             true => {
                 let nodes: Value = nodes.iter().map(node_json).collect();
-                json_text(&json!({"nodes": nodes, "total": total, "tables": balances.json()}))
+                let tables = balances.json();
+                json_text(
+                    &json!({"nodes": nodes, "total": total, "tables": tables, "revalidations": advice}),
+                )
             }
-            false => report(&nodes, &total, &balances),
+            false => report(&nodes, &total, &balances, &advice),
         };
         let exits = results.iter().map(|result| match result {
             Ok(sample) => Exit::failed_if(!sample.is_healthy()),
@@ -90,7 +97,7 @@ fn parse_price(text: &str) -> Result<f64, &'static str> {
 }
 
 async fn priced_sample(port: AdminPort, prices: PriceArguments) -> Result<Sample, Failure> {
-    let mut sample = Sample::take_with_tables(port.clone()).await?;
+    let mut sample = Sample::take_with_folders(port.clone()).await?;
     if prices != PriceArguments::default() {
         let config = port.page("/admin/config").await?;
         let price =
@@ -170,12 +177,13 @@ fn node_row((port, result): &Node) -> [String; 8] {
     ]
 }
 
-fn report(nodes: &[Node], total: &Summary, balances: &Balances) -> String {
+fn report(nodes: &[Node], total: &Summary, balances: &Balances, advice: &Advice) -> String {
     let heads = ["NODE", "STATE", "VERSION", "UPTIME", "SHARDS", "I/O", "REQUESTS", "HIT RATIO"];
     let mut parts = vec![table(heads, nodes.iter().map(node_row))];
     if nodes.iter().any(|(_, result)| result.is_ok()) {
         parts.extend([tiers_text(&total.tiers), totals_text(total)]);
         parts.extend(balances.paragraphs());
+        parts.extend(advice.paragraphs());
         parts.extend(total.size_estimate.as_ref().and_then(sizing::plot));
     }
     let streams = nodes.iter().filter_map(|(_, result)| Some(&result.as_ref().ok()?.0["wal"]));

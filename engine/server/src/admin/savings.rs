@@ -3,14 +3,22 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::extract::State;
+use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Json, Response};
 use nilas_origin::OriginSnapshot;
 use nilas_service::settings::ServedReads;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::route::starting;
-use super::{AdminState, NodeView};
+use super::{AdminState, NodeView, folders};
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct SavingsQuery {
+    /// The dashboard polls this page, and does not need the folders, which can be many.
+    folders: bool,
+}
 
 /// The savings since the start. Uploads save nothing, but take the same path as reads, and are charged alike.
 pub(super) fn total(state: &AdminState, node: &NodeView, origin: Option<&OriginSnapshot>) -> Value {
@@ -21,7 +29,10 @@ pub(super) fn total(state: &AdminState, node: &NodeView, origin: Option<&OriginS
 }
 
 /// Responds with the tables. In a cluster, they are this member's share.
-pub(super) async fn tables(State(state): State<Arc<AdminState>>) -> Response {
+pub(super) async fn tables(
+    State(state): State<Arc<AdminState>>,
+    Query(query): Query<SavingsQuery>,
+) -> Response {
     let Some(node) = state.node.get() else { return starting() };
     let mut names: BTreeMap<_, _> = node.tables.locations().into_iter().collect();
     let mut tables = node.metrics.table_balances();
@@ -36,5 +47,9 @@ pub(super) async fn tables(State(state): State<Arc<AdminState>>) -> Response {
         row["savings"] = json!(savings);
         row
     });
-    Json(json!({"tables": rows.collect::<Value>()})).into_response()
+    let mut page = json!({"tables": rows.collect::<Value>()});
+    if query.folders {
+        page["revalidations"] = folders::json(&state, &node.metrics);
+    }
+    Json(page).into_response()
 }

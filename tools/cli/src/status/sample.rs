@@ -44,6 +44,18 @@ impl Sample {
         Ok(sample)
     }
 
+    /// The same with its `revalidations` too, which release 0.3.0 lacks.
+    pub(crate) async fn take_with_folders(port: AdminPort) -> Result<Sample, Failure> {
+        let mut sample = Sample::take(port.clone()).await?;
+        if sample.0["counted_tables"].is_number() {
+            let mut page = port.page("/admin/savings?folders=true").await?;
+            for field in ["tables", "revalidations"] {
+                sample.0[field] = page[field].take();
+            }
+        }
+        Ok(sample)
+    }
+
     /// The node's phase, or what is wrong with it.
     pub(crate) fn state(&self) -> &str {
         let write_back = &self.0["write_back"];

@@ -154,9 +154,15 @@ fn finding(balance: &TableBalance, loss: Loss) -> Finding {
     };
     let is_warming =
         matches!(loss, Loss::Lasting(_)) && reads.warming_bytes > reads.origin_bytes / 2;
+    // Hits that saved no requests were revalidated, so a larger cache would not help.
+    let is_revalidated =
+        matches!(loss, Loss::Overfetch(_)) && reads.missed_bytes <= reads.served_bytes / 2;
     let cure = if is_warming {
         "Most of it is warming that nobody reads. Leave the table out of the catalog's `include` or the [[warm]] rules, or \
          raise heat.hot_percent."
+    } else if is_revalidated {
+        "Most bytes came from the cache, but the reads were revalidated at the origin. If the files are never overwritten, \
+         name them in cache.immutable_globs; `nilas status` suggests the line."
     } else {
         "If these reads repeat, the data is evicted too early: raise cache.data_bytes or disk.data_bytes. If they do not \
          repeat, let the clients read this table from the origin."
