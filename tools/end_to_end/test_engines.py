@@ -50,7 +50,7 @@ def test_rows_are_equal_direct_cold_and_warm_and_warm_fetches_nothing(
     if HAS_NODE:
         records = recorder.since(warm_start)
         assert reads_of_objects(records) == []
-        # Whether a folder is a table's is asked once by each shard, when a file's time is first up.
+        # Each shard lists a folder at most once, to find out whether it is a table's.
         asked = collections.Counter(each["query"] for each in records)
         assert all(query.startswith("list-type=2&") for query in asked)
         assert all(times <= SHARDS for times in asked.values())
