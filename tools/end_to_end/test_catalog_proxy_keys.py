@@ -21,6 +21,8 @@ from lakehouse.vending_lake import DELEGATION, Lake, attach_duckdb, read
 
 SECONDS_MAX = 30
 EXPIRY = "s3.session-token-expires-at-ms"
+# A hedged request would be counted twice.
+UNHEDGED = {"origin.hedge": False}
 
 Start = Callable[..., ProxyNode]
 
@@ -59,7 +61,7 @@ def new_grant(lake: Lake, prefix: str = "t", seconds: float = 3600, settings: Ma
 
 def test_repeated_queries_of_100_callers_make_no_origin_request(lake: Lake, start: Start) -> None:
     files, callers = lake.add_table("t", files=2), [f"caller-{number}" for number in range(100)]
-    node = start()
+    node = start(UNHEDGED)
 
     def query_as_each() -> int:
         mark = len(lake.bucket.seen)
@@ -92,7 +94,7 @@ def test_an_earlier_key_keeps_its_permits_at_every_member_of_a_cluster(lake: Lak
     files = lake.add_table("t", files=6)
     *ports, port = free_ports(3)
     proxy = lake.settings(proxy_listen=f"127.0.0.1:{port}", proxy_s3_endpoint=f"http://127.0.0.1:{ports[0]}")
-    with Cluster(lake.bucket.endpoint, tmp_path, {"auth.session_secret": "5d0c" * 8}, catalogs=[lake.settings()]) as cluster:
+    with Cluster(lake.bucket.endpoint, tmp_path, UNHEDGED | {"auth.session_secret": "5d0c" * 8}, catalogs=[lake.settings()]) as cluster:
         cluster.start("a", catalogs=[proxy], ports=ports)
         cluster.form("b", "c")
         for node in cluster:

@@ -67,7 +67,8 @@ def start(upstream, traffic, tmp_path):
 
 @pytest.fixture()
 def file(store):
-    """An immutable file of the scripted table."""
+    """An immutable file of the scripted table. The metadata file shows the node that the folder is a table's."""
+    store.endpoint.boto3().put_object(Bucket=OBJECT_BUCKET, Key="t/metadata/1.metadata.json", Body=b"{}")
     name = {"Bucket": OBJECT_BUCKET, "Key": f"t/metadata/{uuid.uuid4()}-m0.avro"}
     store.endpoint.boto3().put_object(**name, Body=b"content")
     return name
