@@ -18,7 +18,7 @@ use nilas_engine::startup;
 use tokio::runtime::Runtime;
 
 use crate::access::Access;
-use crate::node::FIRST_BYTE_LATENCY_MS;
+use crate::node::{BUCKET, FIRST_BYTE_LATENCY_MS};
 use crate::report::{ClusterReport, grouped};
 use crate::{Arguments, Shown};
 use member::Member;
@@ -119,13 +119,15 @@ fn start(
         let settings = settings(&stem)?;
         // The table is written through the nodes, and the first query is to find them empty. On a busy machine,
         // a hedged request or a bypassed owner would make the origin send bytes twice, hence `hedge` and `peer_timeout`.
-        // A prefetch could be counted in the next reading.
+        // A prefetch could be counted in the next reading. This origin has no listings, by which a node would recognise the
+        // table's files, hence `immutable_globs`.
         let config = format!(
             r#"server = {{ listen = "127.0.0.1:0", admin = "127.0.0.1:0", shards = 1, pin = false }}
 origin = {{ kind = "s3", endpoint = "http://{origin}", access_key = "demo", secret_key = "demo", hedge = false }}
 cache.data_bytes = "256MiB"
 cache.write_allocate = "off"
 cache.prefetch = false
+cache.immutable_globs = ["{BUCKET}/**.parquet", "{BUCKET}/**.avro"]
 credentials = [{{ access_key = "{access_key}", secret_key = "{secret_key}" }}]
 {settings}
 
