@@ -237,19 +237,20 @@ fn exchange(address: SocketAddr, request: &str) -> String {
 #[test]
 fn a_purge_through_the_admin_port_is_seen_by_the_next_read() {
     let directory = scratch();
+    let file = "snap-1-1-6f1c2e0a-3b4d-4c5e-8f90-a1b2c3d4e5f6.avro";
     let folder = directory.path().join("nilas-data/lake/t/metadata");
     std::fs::create_dir_all(&folder).expect("folders");
-    let write = |text: &str| std::fs::write(folder.join("a.avro"), text).expect("a file");
+    let write = |text: &str| std::fs::write(folder.join(file), text).expect("a file");
     write("old");
     let credentials = ["--credentials.access_key=AK", "--credentials.secret_key=hunter2"];
     let origin = ["--origin.path=nilas-data", "--server.admin_token=t0ken"];
     let running = Running::start(directory.path(), &[credentials, origin].concat());
     let (endpoint, admin) = (running.address("serves S3 on"), running.address("admin:"));
-    let read = || signed_read(endpoint, "/lake/t/metadata/a.avro");
+    let read = || signed_read(endpoint, &format!("/lake/t/metadata/{file}"));
     assert!(read().ends_with("\r\n\r\nold"));
     write("newer");
     assert!(read().ends_with("\r\n\r\nold"), "its name says that it never changes");
-    let order = r#"{"bucket":"lake","key":"t/metadata/a.avro"}"#;
+    let order = format!(r#"{{"bucket":"lake","key":"t/metadata/{file}"}}"#);
     let purge = |authorization: &str| {
         let length = order.len();
         let request = format!(

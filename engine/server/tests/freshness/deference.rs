@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use nilas_shards::RingBody;
 
-use crate::node::TestNode;
+use crate::node::{MANIFEST_LIST, TestNode};
 use crate::origin::{ORIGIN_ID, WritableOrigin};
 use crate::time::pause;
 use crate::{node_before, on_both_bodies, target};
@@ -24,7 +24,7 @@ on_both_bodies! {
     the_body_of_an_early_refusal_arrives_whole
 }
 
-const KEY: &str = "t/metadata/a.avro";
+const KEY: &str = MANIFEST_LIST;
 
 fn a_relayed_answer_keeps_the_origins_id_and_a_served_one_has_its_own(ring: RingBody) {
     let origin = WritableOrigin::start();

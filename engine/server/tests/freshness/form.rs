@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::client::Answer;
 use crate::form_wording::{Form, post};
-use crate::node::{ACCESS_KEY, SECRET_KEY, TestNode};
+use crate::node::{ACCESS_KEY, MANIFEST_LIST, SECRET_KEY, TestNode};
 use crate::origin::{Asked, Fate, WritableOrigin};
 use crate::{node_before, noise, on_both_bodies, target};
 
@@ -30,7 +30,7 @@ on_both_bodies! {
     a_form_of_unknown_outcome_is_held
 }
 
-const KEY: &str = "t/metadata/a.avro";
+const KEY: &str = MANIFEST_LIST;
 const LATE: Duration = Duration::from_millis(150);
 
 /// A node with a key that its origin shares, one that it does not, and one with a narrow scope.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use nilas_shards::RingBody;
 
 use crate::client::TestClient;
-use crate::node::{BUCKET, TestNode};
+use crate::node::{BUCKET, MANIFEST_LIST, TestNode, manifest_list};
 use crate::origin::{Fate, WritableOrigin};
 use crate::time::{eventually, pause};
 use crate::{node_before, noise, on_both_bodies, target};
@@ -25,7 +25,7 @@ on_both_bodies! {
     a_writer_that_is_killed_before_its_answer_leaves_nobody_with_an_old_version
 }
 
-const KEYS: [&str; 2] = ["object", "t/metadata/a.avro"];
+const KEYS: [&str; 2] = ["object", MANIFEST_LIST];
 const LATE: Duration = Duration::from_millis(150);
 
 fn check(client: &mut TestClient, key: &str, bytes: &[u8]) {
@@ -115,7 +115,7 @@ fn asks(node: &TestNode, origin: &WritableOrigin, key: &str) -> bool {
 fn each_key_of_a_list_of_unknown_outcome_is_held_and_no_other(ring: RingBody) {
     let origin = WritableOrigin::start();
     let node = node_before(&origin, ring, &[]);
-    let keys: Vec<String> = (0..12).map(|number| format!("t/metadata/{number}.avro")).collect();
+    let keys: Vec<String> = (0..12).map(manifest_list).collect();
     for key in &keys {
         origin.place(&target(key), key.as_bytes());
         check(&mut node.client(), key, key.as_bytes());
@@ -195,14 +195,14 @@ fn readers_of_a_held_key_share_no_question(ring: RingBody) {
 fn a_hold_outlives_what_was_known_of_its_key(ring: RingBody) {
     let origin = WritableOrigin::start();
     let node = node_before(&origin, ring, &["--cache.mapping_bytes", "64KiB"]);
-    let key = "t/metadata/a.avro";
+    let key = MANIFEST_LIST;
     assert_eq!(put(&node, key, b"old"), 200);
     origin.next_write(Fate::Cut(Duration::from_secs(60)));
     assert!(put(&node, key, b"new") >= 500);
     check(&mut node.client(), key, b"old");
     let mut client = node.client();
     for number in 0..900 {
-        let other = format!("t/metadata/other-{number}.avro");
+        let other = manifest_list(number);
         origin.place(&target(&other), b"other");
         check(&mut client, &other, b"other");
     }

@@ -8,7 +8,7 @@ use nilas_shards::RingBody;
 use tempfile::TempDir;
 
 use crate::client::{Answer, TestClient};
-use crate::node::TestNode;
+use crate::node::{MANIFEST_LIST, TestNode};
 use crate::origin::{WritableOrigin, signer};
 use crate::time::{eventually, pause};
 use crate::{node_before, noise, on_both_bodies, target};
@@ -26,7 +26,7 @@ on_both_bodies! {
 }
 
 /// A key whose object never changes.
-const KEY: &str = "t/metadata/a.avro";
+const KEY: &str = MANIFEST_LIST;
 pub(super) const ANNA: &str = "anna";
 pub(super) const BERT: &str = "bert";
 

@@ -19,6 +19,7 @@ mod time;
 #[path = "../support/wording.rs"]
 mod wording;
 
+mod confirmation;
 mod deference;
 mod exact;
 mod form;
@@ -27,12 +28,14 @@ mod hold;
 mod identity;
 mod list;
 mod origin;
+mod permission;
 mod purge;
 mod race;
 mod refusal;
 mod replica;
 mod report;
 mod restart;
+mod revalidation;
 mod settle;
 mod small_objects;
 mod terms;
@@ -51,4 +54,12 @@ fn node_before(origin: &WritableOrigin, ring: RingBody, flags: &[&str]) -> TestN
         false => &["--cache.mutable_ttl", "1h"],
     };
     TestNode::start_before(origin.address(), ring, &[default, flags].concat())
+}
+
+/// A node before an origin, with the product's own defaults for freshness and prefetching.
+fn default_node_before(origin: &WritableOrigin, ring: RingBody, flags: &[&str]) -> TestNode {
+    let endpoint = format!("http://{}", origin.address());
+    let before = ["--origin.kind", "s3", "--origin.endpoint", &endpoint];
+    let unsigned = ["--origin.credentials", "anonymous"];
+    TestNode::start_with_defaults(ring, &[&before[..], &unsigned, flags].concat())
 }

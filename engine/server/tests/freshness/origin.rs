@@ -85,6 +85,7 @@ struct State {
     refuses_reads_with: Option<u16>,
     refused_keys: Vec<String>,
     leaves_out: Vec<&'static str>,
+    added_headers: Vec<(&'static str, String)>,
     names_versions: Naming,
     written: (String, Option<String>),
     asked: Vec<Asked>,
@@ -191,9 +192,22 @@ impl WritableOrigin {
         self.state().leaves_out = names.to_vec();
     }
 
+    /// Sends this header with every object from now on, in place of any that was added before. No ETag changes.
+    pub(crate) fn add_header(&self, name: &'static str, value: &str) {
+        self.state().added_headers = vec![(name, value.to_owned())];
+    }
+
     /// What was asked so far.
     pub(crate) fn asked(&self) -> Vec<Asked> {
         self.state().asked.clone()
+    }
+
+    /// The methods of the requests for a path that arrive while `action` runs.
+    pub(crate) fn methods_during(&self, path: &str, action: impl FnOnce()) -> Vec<String> {
+        let before = self.state().asked.len();
+        action();
+        let asked = self.asked().into_iter().skip(before);
+        asked.filter(|it| it.target == path).map(|it| it.method).collect()
     }
 
     /// Reads of a path so far.
@@ -256,6 +270,7 @@ impl WritableOrigin {
         if asked.header("x-amz-request-payer").is_some() {
             headers.insert(0, ("x-amz-request-charged", "requester".to_owned()));
         }
+        headers.extend(self.state().added_headers.clone());
         headers.retain(|(name, _)| !leaves_out.contains(name));
         if asked.header("if-match").is_some_and(|wanted| wanted != etag) {
             return answer(stream, 412, &[], b"", asked);

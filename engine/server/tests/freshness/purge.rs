@@ -7,7 +7,7 @@ use nilas_cache::object::purge_log::{Purge, PurgeScope};
 use nilas_origin::OriginOperation;
 use nilas_shards::RingBody;
 
-use crate::node::{BUCKET, TestNode};
+use crate::node::{BUCKET, MANIFEST_LIST, TestNode, UUID, manifest_list};
 use crate::time::{eventually, pause};
 use crate::{noise, on_both_bodies, target};
 
@@ -36,16 +36,17 @@ fn prefix(text: &str) -> PurgeScope {
 }
 
 fn a_purge_is_seen_by_the_next_read_and_concerns_what_it_names_only(ring: RingBody) {
-    let keys = ["a", "a-folder/b", "a-folder/c/d", "b", "t/metadata/x.avro", "t/metadata/y.avro"];
+    let other_list = &*manifest_list(2);
+    let keys = ["a", "a-folder/b", "a-folder/c/d", "b", MANIFEST_LIST, other_list];
     let node = TestNode::start(ring, &["--cache.mutable_ttl", "1h"]);
     let mut clients: Vec<_> = (0..4).map(|_| node.client()).collect();
     let mut seed = 0;
     for (scope, purged) in [
         (key("a"), vec!["a"]),
-        (key("t/metadata/x.avro"), vec!["t/metadata/x.avro"]),
+        (key(MANIFEST_LIST), vec![MANIFEST_LIST]),
         (prefix("a-folder/"), vec!["a-folder/b", "a-folder/c/d"]),
         (prefix("a"), vec!["a", "a-folder/b", "a-folder/c/d"]),
-        (prefix("t/metadata/"), vec!["t/metadata/x.avro", "t/metadata/y.avro"]),
+        (prefix("t/metadata/"), vec![MANIFEST_LIST, other_list]),
         (PurgeScope::Bucket, keys.to_vec()),
         (key("none"), vec![]),
     ] {
@@ -103,10 +104,10 @@ fn a_purge_takes_the_bytes_along(ring: RingBody) {
 fn a_purge_reaches_what_is_on_its_way(ring: RingBody) {
     let flags = ["--cache.mutable_ttl", "1h", "--origin.first_byte_latency", "120ms"];
     for (number, scope) in
-        [key("t/metadata/x.avro"), prefix("t/meta"), PurgeScope::Bucket].into_iter().enumerate()
+        [key(MANIFEST_LIST), prefix("t/meta"), PurgeScope::Bucket].into_iter().enumerate()
     {
         let node = TestNode::start(ring, &flags);
-        let (key, bytes) = ("t/metadata/x.avro", noise(number as u64, OBJECT_BYTES));
+        let (key, bytes) = (MANIFEST_LIST, noise(number as u64, OBJECT_BYTES));
         node.place(key, &bytes);
         std::thread::scope(|scope_of_threads| {
             let early = scope_of_threads.spawn(|| node.client().get(&target(key), &[]).body);
@@ -124,6 +125,7 @@ fn a_purge_reaches_what_is_on_its_way(ring: RingBody) {
 }
 
 fn a_purge_forgets_what_was_learnt_of_tables(ring: RingBody) {
+    let [first, second] = [1, 2].map(|number| format!("db/t/data/{number}-{UUID}.parquet"));
     for (scope, is_forgotten) in [
         (PurgeScope::Bucket, true),
         (prefix("db/"), true),
@@ -132,20 +134,20 @@ fn a_purge_forgets_what_was_learnt_of_tables(ring: RingBody) {
     ] {
         let node = TestNode::start(ring, &["--cache.mutable_ttl", "10ms"]);
         node.place("db/t/metadata/v1.metadata.json", b"{}");
-        node.place("db/t/data/a.parquet", b"data");
+        node.place(&first, b"data");
         let mut client = node.client();
         let lists = || node.origin_counts().of(OriginOperation::List).requests;
-        client.get(&target("db/t/data/a.parquet"), &[]);
+        client.get(&target(&first), &[]);
         eventually("the table is known, so its file outlives the TTL", || {
             pause(Duration::from_millis(30));
             let before = node.origin_requests();
-            client.get(&target("db/t/data/a.parquet"), &[]);
+            client.get(&target(&first), &[]);
             node.origin_requests() == before
         });
         assert_eq!(lists(), 1);
         purge(&node, scope.clone());
-        node.place("db/t/data/b.parquet", b"data");
-        client.get(&target("db/t/data/b.parquet"), &[]);
+        node.place(&second, b"data");
+        client.get(&target(&second), &[]);
         let expected = if is_forgotten { 2 } else { 1 };
         eventually("it is settled", || lists() >= expected);
         pause(Duration::from_millis(30));

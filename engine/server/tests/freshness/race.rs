@@ -12,7 +12,7 @@ use nilas_shards::RingBody;
 
 use crate::client::TestClient;
 use crate::history::History;
-use crate::node::{BUCKET, TestNode};
+use crate::node::{BUCKET, MANIFEST_LIST, TestNode};
 use crate::time::{eventually, pause};
 use crate::{noise, on_both_bodies, target};
 
@@ -32,7 +32,7 @@ fn no_read_mixes_or_outlives_a_change_of_a_mutable_object(ring: RingBody) {
 }
 
 fn no_read_mixes_or_outlives_a_change_of_a_file_that_should_never_change(ring: RingBody) {
-    race(ring, "t/metadata/a.avro", "1h", 2);
+    race(ring, MANIFEST_LIST, "1h", 2);
 }
 
 fn no_read_mixes_or_outlives_a_change_without_a_time_to_live(ring: RingBody) {

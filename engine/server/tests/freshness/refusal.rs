@@ -7,7 +7,7 @@ use nilas_cache::port::read::{ReadError, ReadRequest};
 use nilas_net::range::RangeForm;
 use nilas_shards::RingBody;
 
-use crate::node::BUCKET;
+use crate::node::{BUCKET, MANIFEST_LIST, manifest_list};
 use crate::origin::WritableOrigin;
 use crate::time::{eventually, pause};
 use crate::{node_before, noise, on_both_bodies, target};
@@ -21,7 +21,7 @@ on_both_bodies! {
     the_nodes_own_reads_learn_the_status_of_a_refusal
 }
 
-const KEY: &str = "t/metadata/a.avro";
+const KEY: &str = MANIFEST_LIST;
 
 fn a_refusal_reaches_the_client_as_it_is(ring: RingBody) {
     let origin = WritableOrigin::start();
@@ -117,7 +117,7 @@ fn a_rejected_token_is_a_refusal_and_another_400_is_not(ring: RingBody) {
 fn the_nodes_own_reads_learn_the_status_of_a_refusal(ring: RingBody) {
     let origin = WritableOrigin::start();
     let node = node_before(&origin, ring, &[]);
-    let partly_cached = "t/metadata/b.avro";
+    let partly_cached = &manifest_list(2);
     origin.place(&target(partly_cached), &noise(1, 100_000));
     assert_eq!(node.client().get(&target(partly_cached), &[("Range", "bytes=0-9")]).status, 206);
     for (status, code) in [(400, "ExpiredToken"), (403, "AccessDenied"), (429, "SlowDown")] {

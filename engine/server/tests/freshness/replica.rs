@@ -7,7 +7,7 @@ use nilas_shards::RingBody;
 
 use crate::client::{Answer, TestClient};
 use crate::identity::{ANNA, BERT, House, ask, house, item};
-use crate::node::TestNode;
+use crate::node::{MANIFEST_LIST, TestNode};
 use crate::origin::{Fate, WritableOrigin};
 use crate::purge::purge;
 use crate::time::eventually;
@@ -17,11 +17,11 @@ on_both_bodies! {
     a_replica_for_ranges_sees_each_write_and_purge_and_serves_no_other_identity
     every_shard_serves_a_hot_object_alone_and_sees_each_write_and_purge
     a_replica_serves_only_the_identities_that_the_home_would
-    a_replica_ends_when_the_credentials_no_longer_share_one_identity
+    a_replica_is_not_served_to_a_client_that_has_got_its_own_identity
     a_replica_that_stays_hot_expires_with_its_ttl_and_its_authorisation
 }
 
-const IMMUTABLE: &str = "t/metadata/a.avro";
+const IMMUTABLE: &str = MANIFEST_LIST;
 const BLOCK_BYTES: usize = 1 << 20;
 
 /// One connection to each shard of a node.
@@ -176,11 +176,11 @@ fn a_replica_serves_only_the_identities_that_the_home_would(ring: RingBody) {
     shards.replicate(ANNA, b"bytes");
 }
 
-fn a_replica_ends_when_the_credentials_no_longer_share_one_identity(ring: RingBody) {
-    (0..2).for_each(|shard| second_identity_is_added(ring, shard));
+fn a_replica_is_not_served_to_a_client_that_has_got_its_own_identity(ring: RingBody) {
+    (0..2).for_each(|shard| identity_is_replaced(ring, shard));
 }
 
-fn second_identity_is_added(ring: RingBody, shard: usize) {
+fn identity_is_replaced(ring: RingBody, shard: usize) {
     let origin = WritableOrigin::start();
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("credentials.toml");
@@ -194,10 +194,10 @@ fn second_identity_is_added(ring: RingBody, shard: usize) {
     origin.place(&target(IMMUTABLE), b"bytes");
     let mut shards = Shards::connect(&node, IMMUTABLE).only(shard);
     shards.replicate(ANNA, b"bytes");
-    // With a second identity, the home no longer serves what it has no proof for.
+    // The origin has allowed only the node to read it.
     origin.refuse_reads(Some(403));
     let next = folder.path().join("next");
-    std::fs::write(&next, [as_node, &item(BERT)].concat()).expect("the file");
+    std::fs::write(&next, item(ANNA)).expect("the file");
     std::fs::rename(next, &file).expect("the file");
     eventually("the shard asks the origin", || shards.all(ANNA, |answer| answer.status == 403));
 }

@@ -6,7 +6,7 @@ use nilas_base::Rng;
 use nilas_origin::OriginOperation;
 use nilas_shards::RingBody;
 
-use crate::node::{BUCKET, TestNode};
+use crate::node::{BUCKET, MANIFEST_LIST, TestNode, UUID};
 use crate::origin::WritableOrigin;
 use crate::time::pause;
 use crate::{node_before, noise, on_both_bodies, target};
@@ -110,7 +110,7 @@ fn an_object_without_validators_is_never_kept(ring: RingBody) {
     origin.leave_out(&["ETag"]);
     let node = node_before(&origin, ring, &[]);
     let mut client = node.client();
-    for key in ["object", "t/metadata/a.avro"] {
+    for key in ["object", MANIFEST_LIST] {
         for round in 0..5 {
             let bytes = noise(round, 10_000);
             origin.place(&target(key), &bytes);
@@ -149,11 +149,13 @@ fn warm_reads_are_answered_from_the_cache_as_the_origin_counts(ring: RingBody) {
 fn files_that_never_change_are_not_asked_about_however_often_they_are_headed(ring: RingBody) {
     let node = TestNode::start(ring, &["--cache.mutable_ttl", "0s"]);
     node.place("db/t/metadata/v1.metadata.json", b"{}");
-    node.place("db/t/metadata/snap-1.avro", b"avro");
-    let data: Vec<String> = (0..20).map(|file| format!("db/t/data/{file}.parquet")).collect();
+    let list = format!("db/{MANIFEST_LIST}");
+    node.place(&list, b"avro");
+    let data: Vec<String> =
+        (0..20).map(|file| format!("db/t/data/{file}-{UUID}.parquet")).collect();
     let mut client = node.client();
     client.get(&target("db/t/metadata/v1.metadata.json"), &[]);
-    client.get(&target("db/t/metadata/snap-1.avro"), &[]);
+    client.get(&target(&list), &[]);
     for key in &data {
         node.place(key, b"data");
         client.request("HEAD", &target(key), &[], b"");
@@ -163,10 +165,7 @@ fn files_that_never_change_are_not_asked_about_however_often_they_are_headed(rin
         for key in &data {
             assert_eq!(client.request("HEAD", &target(key), &[], b"").status, 200);
         }
-        assert_eq!(
-            client.request("HEAD", &target("db/t/metadata/snap-1.avro"), &[], b"").status,
-            200
-        );
+        assert_eq!(client.request("HEAD", &target(&list), &[], b"").status, 200);
     }
     let heads =
         |counts: &nilas_origin::OriginSnapshot| counts.of(OriginOperation::HeadObject).requests;
@@ -177,7 +176,7 @@ fn files_that_never_change_are_not_asked_about_however_often_they_are_headed(rin
 fn head_and_get_agree_on_whether_an_object_exists(ring: RingBody) {
     let node = TestNode::start(ring, &["--cache.mutable_ttl", "20ms"]);
     let mut clients = [node.client(), node.client()];
-    for key in ["object", "t/metadata/a.avro"] {
+    for key in ["object", MANIFEST_LIST] {
         for round in 0..6 {
             let exists = round % 2 == 0;
             if exists {

@@ -9,7 +9,7 @@ use nilas_net::range::{RangeForm, SingleRange};
 use nilas_shards::RingBody;
 use tempfile::TempDir;
 
-use crate::node::{BUCKET, TestNode};
+use crate::node::{BUCKET, TestNode, UUID};
 use crate::origin::{Fate, WritableOrigin};
 use crate::time::eventually;
 use crate::{node_before, noise, on_both_bodies, target};
@@ -25,6 +25,7 @@ on_both_bodies! {
     with_the_origin_down_a_restarted_node_serves_the_tail_of_a_data_file
 }
 
+/// Declared immutable, so that a restart costs no confirmation.
 const KEYS: [&str; 3] = ["t/metadata/a.avro", "t/metadata/b.avro", "u/metadata/c.metadata.json"];
 
 /// An origin, and a disk for the nodes before it.
@@ -63,7 +64,8 @@ impl House {
         let path = self.disk.path().to_str().expect("a temporary path is text");
         let budgets = ["--disk.data_bytes", "34MiB", "--disk.metadata_bytes", "32MiB"];
         let small = ["--disk.mapping_bytes", "16MiB", "--cache.block_bytes", "1MiB"];
-        let flags = [&["--disk.path", path][..], &budgets, &small].concat();
+        let declared = ["--cache.immutable_globs", "lake/*/metadata/**"];
+        let flags = [&["--disk.path", path][..], &budgets, &small, &declared].concat();
         node_before(&self.origin, self.ring, &flags)
     }
 
@@ -177,7 +179,7 @@ fn a_purge_holds_beyond_a_restart(ring: RingBody) {
 
 fn with_the_origin_down_a_restarted_node_serves_the_tail_of_a_data_file(ring: RingBody) {
     let house = House::read_once(ring);
-    let (key, length, start) = ("t/data/x.parquet", 3 << 20, (2 << 20) - 8192);
+    let (key, length, start) = (&*format!("t/data/{UUID}.parquet"), 3 << 20, (2 << 20) - 8192);
     let bytes = noise(11, length as usize);
     house.origin.place(&target(key), &bytes);
     let node = house.start();

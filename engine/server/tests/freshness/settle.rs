@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nilas_shards::RingBody;
 
-use crate::node::BUCKET;
+use crate::node::{BUCKET, MANIFEST_LIST};
 use crate::origin::{Fate, WritableOrigin};
 use crate::time::eventually;
 use crate::{node_before, on_both_bodies, target};
@@ -16,7 +16,8 @@ on_both_bodies! {
     a_list_of_deletes_reaches_the_origin_as_it_was_sent
 }
 
-const KEYS: [&str; 2] = ["t/metadata/a.avro", "t/metadata/b.avro"];
+const KEYS: [&str; 2] =
+    [MANIFEST_LIST, "t/metadata/snap-2-1-6f1c2e0a-3b4d-4c5e-8f90-a1b2c3d4e5f6.avro"];
 const WORK: Duration = Duration::from_millis(200);
 
 fn a_write_that_is_done_at_its_answers_end_is_seen_by_reads_after_it(ring: RingBody) {

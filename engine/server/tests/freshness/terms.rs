@@ -6,7 +6,7 @@ use nilas_net::sigv4::{PayloadHash, SigningIdentity, ToSign, presign};
 use nilas_shards::RingBody;
 
 use crate::client::Answer;
-use crate::node::{ACCESS_KEY, SECRET_KEY, TestNode};
+use crate::node::{ACCESS_KEY, MANIFEST_LIST, SECRET_KEY, TestNode};
 use crate::origin::{Naming, WritableOrigin};
 use crate::time::eventually;
 use crate::{node_before, noise, on_both_bodies, target};
@@ -20,7 +20,7 @@ on_both_bodies! {
     a_reader_of_a_public_bucket_cannot_make_the_node_pay
 }
 
-const KEY: &str = "t/metadata/a.avro";
+const KEY: &str = MANIFEST_LIST;
 const PAYER: (&str, &str) = ("x-amz-request-payer", "requester");
 const OWNER: (&str, &str) = ("x-amz-expected-bucket-owner", "111122223333");
 const WRONG_OWNER: (&str, &str) = ("x-amz-expected-bucket-owner", "444455556666");
@@ -75,7 +75,7 @@ fn revalidations_and_cached_uploads_carry_the_payer(ring: RingBody) {
     let mut client = node.client();
     origin.place(&target("mutable"), b"bytes");
     (0..2).for_each(|_| assert_eq!(client.get(&target("mutable"), &[PAYER]).text(), "bytes"));
-    assert!(origin.asked()[1].header("if-none-match").is_some());
+    assert_eq!(origin.asked()[1].method, "HEAD");
 
     assert_eq!(client.request("PUT", &target(KEY), &[PAYER], b"written").status, 200);
     eventually("the upload's headers are fetched", || origin.requests("HEAD", &target(KEY)) > 0);

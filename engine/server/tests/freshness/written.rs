@@ -8,7 +8,7 @@ use nilas_cache::metrics::WriteAllocation;
 use nilas_cache::object::purge_log::{Purge, PurgeScope};
 use nilas_shards::RingBody;
 
-use crate::node::{BUCKET, TestNode};
+use crate::node::{BUCKET, MANIFEST_LIST, TestNode, manifest_list};
 use crate::origin::{Fate, Naming, WritableOrigin};
 use crate::time::{eventually, pause};
 use crate::{node_before, noise, on_both_bodies, target};
@@ -26,7 +26,7 @@ on_both_bodies! {
 }
 
 /// A key whose object never changes.
-const KEY: &str = "t/metadata/v1.metadata.json";
+const KEY: &str = MANIFEST_LIST;
 /// One of whose name nothing is known.
 const PLAIN: &str = "plain";
 /// Later than any test.
@@ -51,7 +51,7 @@ fn the_first_read_of_what_was_written_moves_no_byte_from_the_origin(ring: RingBo
     let (origin, node) = start(ring, &["--cache.block_bytes", "1MiB"]);
     let mut client = node.client();
     for (number, length) in [1, 4095, 4096, 300_000, 1 << 20, 3_000_001].into_iter().enumerate() {
-        let path = target(&format!("t/metadata/snap-{number}.avro"));
+        let path = target(&manifest_list(number));
         let bytes = noise(number as u64, length);
         // At once on the same connection, so that the facts are still asked for; then on another.
         assert_eq!(client.request("PUT", &path, &[], &bytes).status, 200);

@@ -34,6 +34,8 @@ use tempfile::TempDir;
 pub(crate) const BUCKET: &str = "lake";
 const ORIGIN: [u8; 16] = [7; 16];
 const SHARDS: u16 = 2;
+/// No origin confirms a recovered file here, so most files are declared immutable.
+const DECLARED: [&str; 2] = ["--cache.immutable_globs", "lake/**/metadata/*.avro"];
 
 /// What shards leave behind.
 pub(crate) struct Disk {
@@ -125,7 +127,9 @@ impl Start {
         let (shards, memory) = (self.shards.to_string(), format!("{}MiB", 8 * self.shards));
         let flags =
             ["--shards", &shards, "--cache.data_bytes", &memory, "--cache.metadata_bytes", &memory];
-        let arguments = flags.iter().chain(self.flags).map(|flag| (*flag).to_owned()).collect();
+        let declared = if self.flags.contains(&DECLARED[0]) { &[][..] } else { &DECLARED };
+        let arguments =
+            flags.iter().chain(declared).chain(self.flags).map(|flag| (*flag).to_owned()).collect();
         let order = load(&Inputs { arguments, variables: Vec::new(), cores: 2 });
         let Order::Run { config, .. } = order.unwrap_or_else(|errors| panic!("{errors}")) else {
             panic!("the flags say to run")
@@ -234,9 +238,14 @@ impl Drop for Bench {
     }
 }
 
-/// What never changes, by its name.
+/// A key that is declared immutable.
 pub(crate) fn key(number: usize) -> String {
     format!("t/metadata/{number}.avro")
+}
+
+/// A data file that is immutable by its name, once its table is known.
+pub(crate) fn data_file(table: &str, number: usize) -> String {
+    format!("{table}/data/{number}-6f1c2e0a-3b4d-4c5e-8f90-a1b2c3d4e5f6.parquet")
 }
 
 pub(crate) fn name(key: &str) -> NameRef<'_> {
@@ -345,6 +354,18 @@ impl Bench {
             pinned: None,
         };
         open::find(self.home(key), name(key), &want, &Signer::Node).map(|found| found.mapping)
+    }
+
+    /// Whether the home has a mapping that is in the journal too, as only those of immutable objects are.
+    pub(crate) fn is_journaled(&self, key: &str) -> bool {
+        let mut mappings = self.home(key).home.mappings.borrow_mut();
+        mappings.peek(name(key)).is_some_and(|entry| entry.journaled.is_some())
+    }
+
+    pub(crate) fn note_table(&self, root: &str) {
+        for shard in &self.shards {
+            shard.home.judge.borrow_mut().note_root(BUCKET, root, true);
+        }
     }
 
     pub(crate) fn is_held(&self, key: &str) -> bool {

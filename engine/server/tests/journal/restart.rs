@@ -13,7 +13,9 @@ use nilas_cache::object::identity::NameRef;
 use nilas_cache::object::purge_log::PurgeScope;
 use nilas_shards::DiskCondition;
 
-use super::bench::{BUCKET, Bench, Disk, Start, checkpoint_of, key, name, persist, write_to};
+use super::bench::{
+    BUCKET, Bench, Disk, Start, checkpoint_of, data_file, key, name, persist, write_to,
+};
 
 /// A disk on which shards have learnt keys `0..count`, in version 5 each, and stopped.
 fn learnt(count: usize) -> Disk {
@@ -56,15 +58,14 @@ fn a_data_file_that_was_learnt_before_its_table_was_seen_is_kept_without_a_secon
     let disk = Disk::new(2);
     let bench = disk.start();
     bench.recover();
-    let files: Vec<String> = (0..20).map(|number| format!("t/data/{number}.parquet")).collect();
+    let files: Vec<String> = (0..20).map(|number| data_file("t", number)).collect();
     files.iter().for_each(|file| drop(bench.learn(file, 5)));
-    for shard in &bench.shards {
-        shard.home.judge.borrow_mut().note_root(BUCKET, "t/", true);
-    }
+    bench.note_table("t/");
     bench.write_then_end();
     let bench = started(&disk);
     for file in &files {
-        assert!(bench.find(file).is_some(), "{file}");
+        assert!(bench.is_journaled(file), "{file}");
+        assert_eq!(bench.find(file), None, "{file} must be confirmed first");
     }
 }
 
@@ -597,12 +598,14 @@ fn until_a_checkpoint_has_ended_what_it_leaves_behind_is_taken_back() {
 
 #[test]
 fn a_sweep_does_not_wait_for_a_slow_device_and_still_reaches_its_mappings() {
-    const ELSEWHERE: &str = "u/metadata/0.avro";
+    let (unlisted, elsewhere) = (data_file("t", 0), data_file("u", 0));
     let disk = Disk::simulated(2, 1);
     let bench = disk.start();
     bench.recover();
-    bench.learn(&key(0), 5);
-    bench.learn(ELSEWHERE, 5);
+    for (root, file) in [("t/", &unlisted), ("u/", &elsewhere)] {
+        bench.note_table(root);
+        bench.learn(file, 5);
+    }
     bench.stop();
     let (world, file) = disk.world();
     world.set_disk(file, DiskCondition { stall_one_in: Some(1), ..DiskCondition::default() });
@@ -610,10 +613,10 @@ fn a_sweep_does_not_wait_for_a_slow_device_and_still_reaches_its_mappings() {
     let shard = Rc::clone(&bench.shards[0]);
     let roots = Arc::new(TableRoots::new([(BUCKET.into(), "t/".into())]));
     bench.run(async move { shard.call_all(|| Call::Unlisted(Arc::clone(&roots))).await });
-    assert_eq!(persist(bench.home(&key(0))).recovered.get(), None);
+    assert_eq!(persist(bench.home(&unlisted)).recovered.get(), None);
     world.set_disk(file, DiskCondition::default());
     bench.recover();
     world.run_for(std::time::Duration::from_secs(1));
-    assert_eq!(bench.find(&key(0)), None, "no snapshot lists it");
-    assert!(bench.find(ELSEWHERE).is_some());
+    assert!(!bench.is_journaled(&unlisted), "no snapshot lists it");
+    assert!(bench.is_journaled(&elsewhere));
 }

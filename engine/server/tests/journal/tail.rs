@@ -5,18 +5,19 @@ use std::sync::Arc;
 
 use nilas_cache::object::mapping::StoreClass;
 
-use super::bench::{BUCKET, Bench, Disk, key, name};
+use super::bench::{Bench, Disk, Start, key, name};
 
 const FILE: &str = "t/data/1.parquet";
 const LENGTH: u64 = 50_000;
 
-/// Shards that have learnt a data file of a table.
+fn start(disk: &Disk) -> Bench {
+    Start { flags: &["--cache.immutable_globs", "lake/t/data/**"], ..Start::default() }.on(disk)
+}
+
+/// Shards that have learnt an immutable data file.
 fn learnt(disk: &Disk) -> Bench {
-    let bench = disk.start();
+    let bench = start(disk);
     bench.recover();
-    for shard in &bench.shards {
-        shard.home.judge.borrow_mut().note_root(BUCKET, "t/", true);
-    }
     assert_eq!(bench.learn_as(FILE, LENGTH, StoreClass::Data).tail_start, LENGTH);
     bench
 }
@@ -33,7 +34,7 @@ fn a_tail_grows_towards_the_front_and_outlives_restarts() {
         assert_eq!(tail_start(&bench, Some(said)), known);
         assert_eq!(tail_start(&bench, None), known, "clients find it so");
         bench.stop();
-        bench = disk.start();
+        bench = start(&disk);
         bench.recover();
         assert_eq!(tail_start(&bench, None), known, "it is known after a restart");
     }

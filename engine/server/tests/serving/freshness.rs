@@ -7,7 +7,7 @@ use nilas_base::Clock;
 use nilas_origin::{OriginOperation, OriginSnapshot};
 use nilas_shards::RingBody;
 
-use crate::node::{BUCKET, TestNode};
+use crate::node::{BUCKET, MANIFEST_LIST, TestNode, UUID};
 use crate::time::{eventually, pause};
 use crate::{noise, on_both_bodies};
 
@@ -102,13 +102,14 @@ fn icebergs_own_names_are_never_asked_for_again(ring: RingBody) {
     for ttl in ["0s", "10ms"] {
         let node = TestNode::start(ring, &["--cache.mutable_ttl", ttl]);
         let keys = [
-            "00001-a.metadata.json",
-            "00002-a.gz.metadata.json",
-            "snap-1-a.avro",
-            "a-m0.avro",
-            "a.stats",
-            "a.puffin",
-        ];
+            "00001-ID.metadata.json",
+            "00002-ID.gz.metadata.json",
+            "snap-1-1-ID.avro",
+            "ID-m0.avro",
+            "1-ID.stats",
+            "ID.puffin",
+        ]
+        .map(|file| file.replace("ID", UUID));
         let mut client = node.client();
         let mut targets = Vec::new();
         for key in keys {
@@ -143,7 +144,7 @@ fn a_data_file_beside_metadata_is_settled_by_one_listing(ring: RingBody) {
     node.place("db/t/metadata/00001-a.metadata.json", b"{}");
     let mut client = node.client();
     let files: Vec<String> =
-        (0..6).map(|number| format!("db/t/data/p={number}/a.parquet")).collect();
+        (0..6).map(|number| format!("db/t/data/p={number}/{UUID}.parquet")).collect();
     for round in 0..4 {
         for (number, file) in files.iter().enumerate() {
             let bytes = noise(number as u64, 70_000);
@@ -171,32 +172,35 @@ fn a_data_file_beside_metadata_is_settled_by_one_listing(ring: RingBody) {
 
 fn a_data_file_without_metadata_stays_mutable(ring: RingBody) {
     let node = TestNode::start(ring, &["--cache.mutable_ttl", "20ms"]);
-    let target = format!("/{BUCKET}/logs/data/file");
+    let key = format!("logs/data/{UUID}.parquet");
+    let target = format!("/{BUCKET}/{key}");
     let mut client = node.client();
     for round in 0..4 {
         let bytes = noise(round, 1000);
-        node.place("logs/data/file", &bytes);
+        node.place(&key, &bytes);
         pause(Duration::from_millis(30));
         assert!(client.get(&target, &[]).body == bytes, "round {round}");
     }
-    assert_eq!(lists(&node), 1, "what a folder is, is asked once");
+    eventually("the folder is checked", || lists(&node) >= 2);
+    assert_eq!(lists(&node), 2, "one listing for each table format");
 }
 
 fn a_table_whose_metadata_was_read_needs_no_listing(ring: RingBody) {
     let node = TestNode::start(ring, &["--cache.mutable_ttl", "20ms"]);
     node.place("db/t/metadata/00001-a.metadata.json", b"{}");
-    node.place("db/t/data/a.parquet", b"data");
+    let file = format!("db/t/data/{UUID}.parquet");
+    node.place(&file, b"data");
     let mut client = node.client();
     assert_eq!(
         client.get(&format!("/{BUCKET}/db/t/metadata/00001-a.metadata.json"), &[]).text(),
         "{}"
     );
-    assert_eq!(client.get(&format!("/{BUCKET}/db/t/data/a.parquet"), &[]).text(), "data");
+    assert_eq!(client.get(&format!("/{BUCKET}/{file}"), &[]).text(), "data");
     pause(Duration::from_millis(50));
     let before = node.origin_counts();
     for _ in 0..3 {
         for mut client in [node.client(), node.client()] {
-            assert_eq!(client.get(&format!("/{BUCKET}/db/t/data/a.parquet"), &[]).text(), "data");
+            assert_eq!(client.get(&format!("/{BUCKET}/{file}"), &[]).text(), "data");
         }
     }
     assert_eq!(since(&before, &node), (0, 0));
@@ -219,12 +223,12 @@ fn many_readers_of_a_cold_immutable_object_share_one_question_without_a_time_to_
     let flags = ["--cache.mutable_ttl", "0s", "--origin.first_byte_latency", "30ms"];
     let node = TestNode::start(ring, &flags);
     let bytes = noise(1, 500_000);
-    node.place("t/metadata/a.avro", &bytes);
+    node.place(MANIFEST_LIST, &bytes);
     std::thread::scope(|scope| {
         for _ in 0..8 {
             scope.spawn(|| {
                 assert!(
-                    node.client().get(&format!("/{BUCKET}/t/metadata/a.avro"), &[]).body == bytes
+                    node.client().get(&format!("/{BUCKET}/{MANIFEST_LIST}"), &[]).body == bytes
                 );
             });
         }

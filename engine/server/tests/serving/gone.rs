@@ -3,7 +3,7 @@
 
 use nilas_shards::RingBody;
 
-use crate::node::{BUCKET, TestNode};
+use crate::node::{BUCKET, MANIFEST_LIST, TestNode};
 use crate::{noise, on_both_bodies};
 
 on_both_bodies! {
@@ -24,7 +24,7 @@ fn node_that_knows(ring: RingBody, key: &str, bytes: &[u8]) -> TestNode {
     node
 }
 
-const KEYS: [&str; 2] = ["object", "t/metadata/a.avro"];
+const KEYS: [&str; 2] = ["object", MANIFEST_LIST];
 
 fn a_read_whose_version_has_gone_begins_anew(ring: RingBody) {
     for key in KEYS {

@@ -4,7 +4,7 @@ use nilas_cache::port::read::{ReadError, ReadRequest, ReadResponse};
 use nilas_net::range::{RangeForm, SingleRange};
 use nilas_shards::RingBody;
 
-use crate::node::{BUCKET, TestNode, target};
+use crate::node::{BUCKET, TestNode, UUID, target};
 use crate::{noise, on_both_bodies};
 
 on_both_bodies! {
@@ -32,8 +32,8 @@ fn read(
 fn what_is_read_inside_is_warm_for_clients(ring: RingBody) {
     let node = TestNode::start(ring, &[]);
     let bytes = noise(1, 5 << 20);
-    node.place("db/t/metadata/00001-a.metadata.json", &bytes);
-    let key = "db/t/metadata/00001-a.metadata.json";
+    let key = &format!("db/t/metadata/00001-{UUID}.metadata.json");
+    node.place(key, &bytes);
     let last = RangeForm::Single(SingleRange::Last { length: 100 });
     let tail = read(&node, key, last, true).expect("it is there");
     assert_eq!(tail.bytes, bytes[(5 << 20) - 100..]);

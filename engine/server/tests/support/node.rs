@@ -23,6 +23,23 @@ pub(crate) fn target(key: &str) -> String {
     format!("/{BUCKET}/{key}")
 }
 
+/// A generated ID, which makes the name of a table's file a write-once one.
+pub(crate) const UUID: &str = "6f1c2e0a-3b4d-4c5e-8f90-a1b2c3d4e5f6";
+/// A key that is immutable by its name alone, because a manifest list also shows its table's root.
+pub(crate) const MANIFEST_LIST: &str =
+    "t/metadata/snap-1-1-6f1c2e0a-3b4d-4c5e-8f90-a1b2c3d4e5f6.avro";
+
+/// Tests count what the origin is asked: neither its pace nor that of a busy machine may add to it.
+const STEADY_FLAGS: [(&str, &str); 2] = [("--origin.hedge", "false"), ("--shards", "2")];
+/// Most tests want any key to stay warm, and no request but their own.
+const QUIET_FLAGS: [(&str, &str); 2] =
+    [("--cache.prefetch", "false"), ("--cache.mutable_ttl", "1h")];
+
+/// Another key like [`MANIFEST_LIST`].
+pub(crate) fn manifest_list(snapshot: usize) -> String {
+    format!("t/metadata/snap-{snapshot}-0-{UUID}.avro")
+}
+
 /// A running node.
 pub(crate) struct TestNode {
     node: Option<Node>,
@@ -34,6 +51,11 @@ pub(crate) struct TestNode {
 impl TestNode {
     /// Starts one with two shards on this body, with these further flags.
     pub(crate) fn start(ring: RingBody, flags: &[&str]) -> TestNode {
+        TestNode::start_with_defaults(ring, &with_unset(flags, &QUIET_FLAGS))
+    }
+
+    /// The same with the product's own defaults for freshness and prefetching.
+    pub(crate) fn start_with_defaults(ring: RingBody, flags: &[&str]) -> TestNode {
         let directory = tempfile::tempdir().expect("a directory for the test");
         std::fs::create_dir(directory.path().join(BUCKET)).expect("a bucket");
         let node = start_on(directory.path(), ring, flags);
@@ -141,6 +163,12 @@ impl Drop for TestNode {
     }
 }
 
+/// `flags`, and those of `further` that they do not set.
+fn with_unset<'a>(flags: &[&'a str], further: &[(&'a str, &'a str)]) -> Vec<&'a str> {
+    let unset = further.iter().filter(|(flag, _)| !flags.contains(flag));
+    unset.flat_map(|(flag, value)| [*flag, *value]).chain(flags.iter().copied()).collect()
+}
+
 fn start_on(directory: &Path, ring: RingBody, flags: &[&str]) -> Node {
     let path = directory.to_str().expect("a temporary path is text");
     let mut arguments: Vec<String> = [
@@ -157,26 +185,15 @@ fn start_on(directory: &Path, ring: RingBody, flags: &[&str]) -> Node {
     ]
     .map(str::to_owned)
     .to_vec();
-    // Tests count what the origin is asked: neither its pace nor that of a busy machine may add to it.
-    let defaults = [
-        ("--origin.hedge", "false"),
-        ("--cache.prefetch", "false"),
-        ("--cache.mutable_ttl", "1h"),
-        ("--shards", "2"),
-    ];
-    for (flag, value) in defaults {
-        if !flags.contains(&flag) {
-            arguments.extend([flag, value].map(str::to_owned));
-        }
-    }
     if !flags.contains(&"--origin.kind") && !flags.contains(&"--origin.path") {
         arguments.extend(["--origin.path".to_owned(), path.to_owned()]);
     }
-    arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
+    arguments.extend(with_unset(flags, &STEADY_FLAGS).into_iter().map(str::to_owned));
     let inputs = Inputs { arguments, variables: Vec::new(), cores: 2 };
     let order = load(&inputs).unwrap_or_else(|errors| panic!("{errors}"));
     let Order::Run { mut config, .. } = order else { panic!("the flags say to run") };
-    let own = nilas_config::ClientCredential::new(ACCESS_KEY, SECRET_KEY);
-    config.credentials.insert(0, own);
+    if !flags.contains(&"--credentials.access_key") {
+        config.credentials.insert(0, nilas_config::ClientCredential::new(ACCESS_KEY, SECRET_KEY));
+    }
     Node::start(&config, ring).unwrap_or_else(|error| panic!("{error}"))
 }

@@ -81,7 +81,7 @@ proptest! {
                 }
                 Step::Allow(number) => {
                     if let Some(mapping) = newest.get(&number) {
-                        table.allow(mapping, IdentityId::vended(1), Monotonic(1), nilas_base::Monotonic(0));
+                        table.allow(mapping, IdentityId::vended(1), Monotonic(1), Monotonic(0));
                     }
                 }
                 Step::Refuse(number) => {
@@ -167,7 +167,7 @@ fn every_way_to_change_or_drop_an_entry_revokes_its_replicas_and_no_others() {
         &|table| assert!(table.peek(key).is_some()),
         &|table| table.install(entry(Arc::clone(&first))),
         &|table| assert!(table.replace(&first, Arc::new(first.with_tail(0))).is_some()),
-        &|table| table.allow(&first, identity, Monotonic(1), nilas_base::Monotonic(0)),
+        &|table| table.allow(&first, identity, Monotonic(1), Monotonic(0)),
         &|table| assert!(table.refuse(key, identity)),
         &|table| assert!(table.forget(key)),
         &|table| {
