@@ -108,13 +108,14 @@ impl Flight {
         }
     }
 
-    /// Whether the response can serve this reader too. A HEAD may not show that an identity may read the bytes.
+    /// Whether this reader may wait for the response too.
     fn suits(&self, call: &OpenCall) -> bool {
-        let proves_access = self.want.body
-            || !call.want.body
-            || self.purpose == Purpose::AfterWrite
-            || self.signer == Signer::Node;
-        self.is_shared && self.signer == call.signer && proves_access
+        self.is_shared && self.signer == call.signer
+    }
+
+    /// Whether a reader needs a request of its own after all, because a HEAD has not shown that it may read the bytes.
+    fn leaves_unproven(&self, mapping: &Mapping, call: &OpenCall) -> bool {
+        call.want.body && !self.want.body && needs_decryption(mapping, &call.signer)
     }
 
     /// How many clients wait for it.
@@ -278,9 +279,9 @@ async fn run_flight(shard: Rc<Shard>, flight: Rc<Flight>, name: Arc<ObjectName>)
         }
         // The response to a HEAD that none of the waiters sent cannot be passed on.
         Outcome::PassOn(answer) if flight.purpose != Purpose::Read => {
-            reply_to_waiters(&shard, flight.waiters.take(), Outcome::Refused(answer.status));
+            reply_to_waiters(&shard, &flight, Outcome::Refused(answer.status));
         }
-        outcome => reply_to_waiters(&shard, flight.waiters.take(), outcome),
+        outcome => reply_to_waiters(&shard, &flight, outcome),
     }
 }
 
@@ -299,11 +300,11 @@ enum Outcome {
 
 /// Replies to all waiters. Only the first may get the origin's own response, which is specific to its request; the
 /// others relay theirs.
-fn reply_to_waiters(shard: &Rc<Shard>, waiters: Vec<Delivered<Call>>, outcome: Outcome) {
+fn reply_to_waiters(shard: &Rc<Shard>, flight: &Flight, outcome: Outcome) {
     let is_at_hand = matches!(outcome, Outcome::AtHand(_));
     let mut outcome = Some(outcome);
     let mut mapping = None;
-    for mut delivered in waiters {
+    for mut delivered in flight.waiters.take() {
         let Call::Open(call) = &mut *delivered else { continue };
         match &outcome {
             Some(Outcome::Current(current, source)) => {
@@ -313,7 +314,11 @@ fn reply_to_waiters(shard: &Rc<Shard>, waiters: Vec<Delivered<Call>>, outcome: O
             _ => {}
         }
         match &mapping {
-            Some((mapping, _)) if lacks_checksums(mapping, &call.want) && !is_at_hand => {
+            Some((mapping, _))
+                if (lacks_checksums(mapping, &call.want)
+                    || flight.leaves_unproven(mapping, call))
+                    && !is_at_hand =>
+            {
                 join_or_start(shard, delivered);
                 continue;
             }
@@ -407,10 +412,33 @@ async fn ask(shard: &Rc<Shard>, name: &Arc<ObjectName>, flight: &Flight) -> Outc
         written: written.as_deref(),
     };
     let is_strict = || shard.home.judge.borrow().is_strict(name.as_ref().as_ref());
-    if written.is_none() && (shard.cluster.is_some() || is_strict()) {
-        return Box::pin(ask_in_cluster(shard, asking, plan, known)).await;
+    let outcome = if written.is_none() && (shard.cluster.is_some() || is_strict()) {
+        Box::pin(ask_in_cluster(shard, asking, plan, known)).await
+    } else {
+        send_request(shard, asking, plan, known).await
+    };
+    match outcome {
+        Outcome::Current(mapping, _)
+            if lacks_checksums(&mapping, &want) && needs_decryption(&mapping, signer) =>
+        {
+            Box::pin(add_checksums(shard, asking, mapping)).await
+        }
+        outcome => outcome,
     }
-    send_request(shard, asking, plan, known).await
+}
+
+/// Requests the checksums of a version, after a range has shown that the identity may decrypt it. A new flight would only
+/// request that range again.
+async fn add_checksums(shard: &Rc<Shard>, asking: Asking<'_>, allowed: Arc<Mapping>) -> Outcome {
+    let want = OpenWant { body: false, ..asking.want };
+    let asking = Asking { want, era: allowed.era, written: None, ..asking };
+    let version = allowed.version;
+    match send_request(shard, asking, Plan::of_facts(asking.name), Some(allowed)).await {
+        Outcome::Current(mapping, _) if mapping.version != version || !mapping.is_complete() => {
+            Outcome::Relay
+        }
+        outcome => outcome,
+    }
 }
 
 /// Tries other nodes before the origin, and requests new headers if a write may have gone unnoticed.

@@ -41,7 +41,7 @@ pub(super) async fn plan(
         let part = first_question((gap.start, gap.end), shard.geometry.block_bytes, sector_bytes);
         return Some(Plan::of_part(name, part));
     }
-    if want.body && !want.checksums && needs_decryption(known, signer) {
+    if want.body && needs_decryption(known, signer) {
         return Some(Plan::of_part(name, ByteRange::new(0, 1)));
     }
     is_revalidated_by_head(shard, name.as_ref().as_ref(), want.body)
