@@ -80,8 +80,8 @@ fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
     const SEEDS_MORE_MAX: u64 = 1000;
     let known = [
         (Mutation::RelayBeforeAck, 4, "all members could acknowledge"),
-        (Mutation::OpenWriteNotHeld, 39, "all members could acknowledge"),
-        (Mutation::GapIgnored, 4, "contact was restored"),
+        (Mutation::OpenWriteNotHeld, 84, "all members could acknowledge"),
+        (Mutation::GapIgnored, 8, "contact was restored"),
         (Mutation::PeerMappingNeverExpires, 934, "contact was restored"),
         (Mutation::RefillDuringPurge, 141, "purge"),
     ];

@@ -13,7 +13,7 @@ use nilas_sim::scenario::DeviceShare;
 
 /// A mistake, the first seed that showed it, and words of what is seen.
 const KNOWN: [(Mutation, u64, &str); 13] = [
-    (Mutation::MappingFieldByField, 57, "is not"),
+    (Mutation::MappingFieldByField, 96, "is not"),
     (Mutation::NoBumpBeforeRelay, 4, "arrived at"),
     (Mutation::NoBumpAfterRelay, 25, "was acknowledged before"),
     (Mutation::EpochUnchecked, 196, "was acknowledged before"),
@@ -21,7 +21,7 @@ const KNOWN: [(Mutation, u64, &str); 13] = [
     (Mutation::LeaseFreedAtSubmit, 37, "is not of version"),
     (Mutation::PurgeMissesFills, 25, "purged"),
     (Mutation::ResumeUnmatched, 17, "is not of version"),
-    (Mutation::WrittenUnmatched, 153, "is not of version"),
+    (Mutation::WrittenUnmatched, 400, "is not of version"),
     (Mutation::ListingHoldsCalls, 255, "hangs"),
     (Mutation::ReplicaOutlivesMapping, 3, "was acknowledged before"),
     (Mutation::ReplicaIgnoresRules, 66, "purged"),
@@ -35,10 +35,10 @@ const KNOWN_WITH_A_DEVICE: [(Mistake, u64, &str); 4] = [
     (Mistake::Disk(DiskMutation::ChecksumUnread), 18, "is not of version"),
     (
         Mistake::Disk(DiskMutation::SegmentReusedEarly),
-        1_000_104,
+        1_000_192,
         "a segment is not reused under an operation",
     ),
-    (Mistake::Node(Mutation::TombstoneAfterRelay), 320, "arrived at"),
+    (Mistake::Node(Mutation::TombstoneAfterRelay), 571, "arrived at"),
     (Mistake::Journal(JournalMutation::SequenceIgnored), 76, "was acknowledged before"),
 ];
 

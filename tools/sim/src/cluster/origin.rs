@@ -51,8 +51,8 @@ impl Query<'_> {
         match wanted(self.range, length) {
             _ if self.if_match.is_some_and(|it| it != etag) => (412, nothing),
             _ if self.if_none_match == Some(&etag) => (304, nothing),
-            Wanted::Nothing => (416, nothing),
             _ if access == Access::WithoutKmsKey && !self.is_head && length > 0 => (403, nothing),
+            Wanted::Nothing => (416, nothing),
             Wanted::Whole => (200, ByteRange::new(0, length)),
             Wanted::Slice(slice) => (206, slice),
         }
