@@ -58,9 +58,9 @@ def wait_for_folders(expected: dict[str, int], *nodes: Node) -> None:
 
 
 def test_the_suggested_line_keeps_the_configured_globs_and_saves_the_requests(tmp_path: pathlib.Path) -> None:
-    odd = 'it\'s "é"\x1bc\n\x9b'
+    odd = 'it\'s "é"\u202e'
     keys = ["sales/day=1/a.parquet", "sales/day=2/a.parquet", f"{odd}/000000_0"]
-    with MonitoredNode(tmp_path, ALWAYS_REVALIDATE | {"cache.immutable_globs": ["lake/archive/**"]}) as node:
+    with MonitoredNode(tmp_path, ALWAYS_REVALIDATE | {"cache.immutable_globs": ["objects/archive/**"]}) as node:
         assert report(node)["revalidations"] == {"folders": [], "line": None, "withheld_because": None}
         revalidate(node, tmp_path, "archive/a.csv")
         revalidate(node, tmp_path, "few/a.csv", MANY - 1)
@@ -69,10 +69,10 @@ def test_the_suggested_line_keeps_the_configured_globs_and_saves_the_requests(tm
         wait_for_folders({"sales/": 120, f"{odd}/": MANY}, node)
         line, text = report(node)["revalidations"]["line"], report_text(node)
         assert f"only right if those files are never overwritten:\n[cache]\n{line}\n" in text
-        assert re.search(r"^s3://lake/sales/ +120$", text, re.MULTILINE), text
+        assert re.search(r"^s3://objects/sales/ +120$", text, re.MULTILINE), text
         assert text.replace("\n", "").isprintable()
         globs = tomllib.loads(line)["immutable_globs"]
-        assert globs == ["lake/archive/**", "lake/sales/day=*/*.parquet", f"lake/{odd}/?*"]
+        assert globs == ["objects/archive/**", "objects/sales/day=*/*.parquet", f"objects/{odd}/?*"]
 
         assert node.stop() == 0
         config = tmp_path / "nilas.toml"
@@ -109,19 +109,20 @@ def test_folders_with_a_change_a_log_or_a_wildcard_get_no_advice(tmp_path: pathl
         # The glob of the folder above them all must not reach into them.
         revalidate(node, tmp_path, "top.csv")
         wait_for_folders({"": MANY}, node)
-        assert report(node)["revalidations"]["line"] == 'immutable_globs = ["lake/*.csv"]'
+        assert report(node)["revalidations"]["line"] == 'immutable_globs = ["objects/*.csv"]'
 
 
 def test_a_cluster_is_summed_and_a_change_on_one_member_ends_the_advice(tmp_path: pathlib.Path) -> None:
     store(tmp_path, "events/first")
-    with Cluster(None, tmp_path, {"origin.kind": "local", "origin.path": tmp_path / "origin"}, shards=1) as cluster:
+    origin = {"origin.kind": "local", "origin.path": tmp_path / "origin"}
+    with Cluster(None, tmp_path, ALWAYS_REVALIDATE | origin, shards=1) as cluster:
         a, b = cluster.form("a", "b")
         keys = [cluster.key_owned_by(name, "events", "csv") for name in "ab"]
         for key in keys:
             store(tmp_path, key)
             assert all(a.read(key) == BODY for _ in range(1 + MANY))
         wait_for_folders({"events/": 2 * MANY}, a, b)
-        assert report(a, b)["revalidations"]["line"] == 'immutable_globs = ["lake/events/*.csv"]'
+        assert report(a, b)["revalidations"]["line"] == 'immutable_globs = ["objects/**.immutable", "objects/events/*.csv"]'
         assert "No cache.immutable_globs are suggested: a node that did not report" in report_text(a)
         store(tmp_path, keys[1], b"other")
         assert b.read(keys[1]) == b"other"
@@ -146,7 +147,7 @@ def test_the_doctor_does_not_blame_eviction_for_a_loss_on_revalidated_hits(tmp_p
         with store(tmp_path, "t/data/a.bin").open("wb") as file:
             file.truncate(lookups * gap_bytes)
         for start in [*range(0, lookups * gap_bytes, gap_bytes)] * 3:
-            assert node.get("/lake/t/data/a.bin", range=f"bytes={start}-{start + 99}").status == 206
+            assert node.get("/objects/t/data/a.bin", range=f"bytes={start}-{start + 99}").status == 206
         checks = nilas_json("doctor", "--config", tmp_path / "nilas.toml", status=None)["checks"]
         (fix,) = (check["fix"] for check in checks if check["check"] == "savings")
         assert "cache.immutable_globs" in fix and "evicted" not in fix
