@@ -236,9 +236,13 @@ fn keys_here(shard: &Shard, keys: &mut KeysCall, stage: Stage) {
 /// Invalidates a key on its home shard.
 pub(crate) fn key_here(shard: &Shard, bucket: &str, key: &str) {
     let name = NameRef { bucket, key };
-    shard.home.epochs.borrow_mut_for_dropped_key().bump_key(shard.geometry.home_hash(name));
+    supersede_requests(shard, name);
     forget(shard, name);
-    // Later readers must not join an origin request that was sent before the write.
+}
+
+/// Keeps the origin requests in flight for a name from installing a mapping, and later readers from joining them.
+fn supersede_requests(shard: &Shard, name: NameRef<'_>) {
+    shard.home.epochs.borrow_mut_for_dropped_key().bump_key(shard.geometry.home_hash(name));
     shard.home.flights.borrow_mut().remove(&name);
 }
 
@@ -293,7 +297,7 @@ pub(crate) fn serve_refuse(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let is_forgotten = refuse_here(shard, name, *identity);
     if *identity == IdentityId::NODE {
         // A response that was requested before the refusal must not bring the mapping back.
-        key_here(shard, name.bucket, name.key);
+        supersede_requests(shard, name);
     }
     let gone = is_forgotten.then(|| shard.geometry.home_hash(name));
     reply_when_gone(shard, gone, delivered);
@@ -318,10 +322,11 @@ pub(crate) async fn gone_here(shard: &Shard, hash: HomeHash) {
 }
 
 /// Withdraws the authorisation of an identity that the origin has denied. Drops the mapping and returns true if that
-/// is the node's own identity, or if no other may still be authorised.
+/// is the node's own identity and has fetched the mapping, or if no other may still be authorised.
 pub(crate) fn refuse_here(shard: &Shard, name: NameRef<'_>, identity: IdentityId) -> bool {
-    let is_left =
-        identity != IdentityId::NODE && shard.home.mappings.borrow_mut().refuse(name, identity);
+    let is_shared = identity == IdentityId::NODE
+        && shard.home.mappings.borrow().entry(name).is_some_and(|it| !it.is_foreign);
+    let is_left = !is_shared && shard.home.mappings.borrow_mut().refuse(name, identity);
     if !is_left {
         forget(shard, name);
     }

@@ -95,6 +95,8 @@ fn the_nodes_own_clients_cannot_read_what_only_another_identity_may(ring: RingBo
         assert_eq!(get(node, ANNA, key).text(), "bytes");
         assert_eq!(get_as_node(node, key).status, 403, "{key}");
     }
+    let read = || assert_eq!(get(node, ANNA, MANIFEST_LIST).text(), "bytes");
+    assert!(origin.methods_during(&target(MANIFEST_LIST), read).is_empty(), "her permit stays");
 }
 
 fn the_nodes_own_clients_stay_warm_beside_other_identities(ring: RingBody) {
