@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use nilas_cache::metrics::OriginEvent;
 use nilas_shards::RingBody;
 
-use crate::node::TestNode;
+use crate::node::{TestNode, UUID};
 use crate::origin::WritableOrigin;
 use crate::time::eventually;
 use crate::{node_before, on_both_bodies, target};
@@ -117,9 +117,8 @@ fn a_throttled_listing_does_not_decide_that_a_folder_is_no_table(ring: RingBody)
         let origin = WritableOrigin::start();
         origin.reject_if(move |asked| asked.target.contains("list-type").then_some(error));
         let node = node_before(&origin, ring, &[]);
-        let listings =
-            || origin.asked().iter().filter(|it| it.target.contains("list-type")).count();
-        let mut files = (0..).map(|number| target(&format!("t/data/{number}.parquet")));
+        let listings = || origin.asked().iter().filter(|it| it.target.contains("metadata")).count();
+        let mut files = (0..).map(|number| target(&format!("t/data/{number}-{UUID}.parquet")));
         // One listing makes up to three attempts.
         eventually("the folder is listed again", || {
             let file = files.next().expect("there is no last");
