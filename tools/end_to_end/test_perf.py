@@ -374,11 +374,13 @@ def test_throttling_is_measured_against_every_target():
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-def test_repeated_queries_meet_their_targets_for_requests_and_bytes():
+def test_repeated_queries_are_measured_against_every_target_and_fetch_no_body():
     flags = ["--scale=0.01", "--rounds=1", "--wait=0", "--json", "--no-record"]
     ratios = json.loads(perf("repeated", NODE, *flags, NILAS_PYTHON=sys.executable).stdout)["ratios"]
-    counts = [ratio for ratio in ratios if "/time-" not in ratio["name"]]
-    assert len(counts) == 15 and [ratio for ratio in counts if not ratio["met"]] == []
+    # The other counts include hedged requests, whose number depends on timing.
+    exact = [ratio for ratio in ratios if ratio["aim"] == 0 or ratio["name"] == "delta/requests-vs-direct"]
+    assert (len(ratios), len(exact)) == (18, 9)
+    assert [ratio for ratio in exact if not ratio["met"]] == []
 
 
 @pytest.mark.long

@@ -18,7 +18,6 @@ from typing import Any
 
 import duckdb
 import pyarrow
-import pyarrow.parquet
 
 from . import engine, node, oracle, tables, watch
 from .catalog_proxy import ProxyNode, vending_seaweed
@@ -121,7 +120,7 @@ class Lake(contextlib.ExitStack):
         return self.own(Recorder(self.seaweed.endpoint, self.new_folder(), AIM_LATENCY_MS))
 
     def load(self) -> None:
-        """Writes `lineitem`, partitioned by year, in several commits. Every writer has its default settings."""
+        """Writes `lineitem`, partitioned by year, in several commits. The plain files are copies of Iceberg's."""
         source, endpoint = tables.generate(self.arguments.scale, GENERATED) / "lineitem.parquet", self.seaweed.endpoint
         with duckdb.connect() as local:
             self.expected = in_duckdb(local, f"'{source}'")()
@@ -136,8 +135,10 @@ class Lake(contextlib.ExitStack):
             iceberg.append(batch)
             options = engine.polars_options(endpoint)
             deltalake().write_deltalake(DELTA, batch, mode="append", partition_by=["year"], storage_options=options)
-            folder, name = f"{OBJECT_BUCKET}/parquet", f"part-{number}-{{i}}.parquet"
-            pyarrow.parquet.write_to_dataset(batch, folder, ["year"], filesystem=endpoint.arrow(), basename_template=name)
+        s3 = endpoint.boto3()
+        for number, file in enumerate(task.file for task in iceberg.scan().plan_files()):
+            key = f"parquet/year={file.partition[0]}/part-{number}.parquet"
+            s3.copy_object(Bucket=OBJECT_BUCKET, Key=key, CopySource=file.file_path.removeprefix("s3://"))
         self.metadata_location = iceberg.metadata_location
 
     def on_iceberg(self, endpoint: Endpoint) -> Query:
@@ -249,8 +250,8 @@ def unwatched(lake: Lake, direct: Side) -> dict[str, Side]:
 def measure_all(lake: Lake) -> None:
     direct = lake.direct(lake.on_iceberg)
     one_for_each_file: dict[str, float] = {"requests-per-file": 1, "body-bytes": 0}
-    waiting = [
-        ("watched-later", watched(lake, direct), {"requests": 0.0}),
+    waiting: list[tuple[str, dict[str, Side], dict[str, float]]] = [
+        ("watched-later", watched(lake, direct), {"requests": 0}),
         ("vended-later", vended(lake, direct), one_for_each_file),
         ("cluster-later", unwatched(lake, direct), one_for_each_file),
     ]
