@@ -4,8 +4,10 @@
 /// The folders under a table's root that hold its metadata.
 pub(crate) const METADATA_FOLDERS: [&str; 2] = ["metadata/", DELTA_LOG];
 const DELTA_LOG: &str = "_delta_log/";
-/// The endings of tables' files, apart from Iceberg's table metadata. Delta Lake's deletion vectors end in `.bin`.
-const TABLE_FILE_ENDINGS: [&str; 6] = [".parquet", ".orc", ".avro", ".puffin", ".stats", ".bin"];
+/// The endings of tables' files, apart from Iceberg's table metadata. Deletion vectors end in `.bin` in Delta
+/// Lake, and in `-deletes` if `nilas-query` has written them.
+const TABLE_FILE_ENDINGS: [&str; 7] =
+    [".parquet", ".orc", ".avro", ".puffin", ".stats", ".bin", "-deletes"];
 
 /// What a key's name shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -252,6 +254,7 @@ mod tests {
             ("t/data/p=1/00000-0-ID-00001.parquet", true),
             ("t/part-00000-ID-c000.snappy.parquet", true),
             ("t/deletion_vector_ID.bin", true),
+            ("t/data/00000-0-ID-00001-deletes", true),
             ("t/metadata/00001-ID.metadata.json", true),
             ("t/data/snow_A5WYPKGO_2o_APgwTeNOAxg_0_1_002.parquet", true),
             ("t/data/snow_depth_by_station_in_cm_2024_01.parquet", false),
