@@ -234,7 +234,8 @@ impl OriginSource {
             return None;
         }
         let slow = self.health.slow_first_byte()?;
-        let delay = slow.max(HEDGE_DELAY_MIN);
+        // Without the margin, a steady origin would get every twentieth read twice, and no second copy would win.
+        let delay = (slow + slow / 4).max(HEDGE_DELAY_MIN);
         (delay < self.patience.first_byte).then_some(delay)
     }
 

@@ -74,7 +74,7 @@ section! {
             "s3, azure, gcs: how long a write waits for the response after its last byte is sent. After that, its outcome \
              counts as unknown.");
         hedge: bool = key(Kind::Boolean, Some("true"),
-            "Whether a second, parallel request is sent for a read whose first byte is slower than the 95th percentile.");
+            "Whether a second, parallel request is sent for a read whose first byte is a quarter slower than the 95th percentile.");
     }
     computed {
         /// Which origin, and how it is reached.
