@@ -63,6 +63,17 @@ def test_scattered_reads_fetch_only_their_own_sectors(cluster):
     assert fetched(cluster, "scattered") <= len(offsets) * 64 * KIB
 
 
+def test_concurrent_first_reads_of_a_pack_share_one_head(origin, tmp_path):
+    with BlockCluster(origin, tmp_path, KEYS | {"cache.mutable_ttl": None}) as cluster:
+        cluster.form("a")
+        content = cold_device(cluster, "disk")
+        with cluster.connect("disk@cold") as disk, cluster.faults({"fault": "delay", "ms": 500, "method": "HEAD"}):
+            mark = cluster.proxy.mark()
+            offsets = {disk.submit(nbd.READ, offset, KIB): offset for offset in range(0, MIB, STEP)}
+            assert dict(disk.reply() for _ in offsets) == {cookie: content[at : at + KIB] for cookie, at in offsets.items()}
+        assert [it["method"] for it in cluster.proxy.since(mark) if it["path"].endswith(".pack")].count("HEAD") == 1
+
+
 def test_a_scan_sees_changes_to_what_was_loaded_ahead(cluster):
     content = cold_device(cluster, "changed")
     with cluster.connect("changed") as disk:

@@ -13,7 +13,7 @@ use nilas_cache::owner::fill;
 use nilas_cache::port::read::{ReadError, find_version, read_version};
 use nilas_cache::shard::Shard;
 use nilas_origin::Signer;
-use tokio::sync::oneshot;
+use tokio::sync::{OnceCell, oneshot};
 
 /// How often a read starts again because the version has gone from the origin.
 const TRIES_MAX: usize = 2;
@@ -27,13 +27,18 @@ struct Inner {
     bucket: String,
     key: String,
     mapping: RefCell<Option<Arc<Mapping>>>,
+    /// The lookup that is under way, or else the next one.
+    lookup: RefCell<Rc<Lookup>>,
 }
+
+type Lookup = OnceCell<Result<Arc<Mapping>, ReadError>>;
 
 impl CachedObject {
     /// Sends no request yet.
     pub fn new(shard: &Rc<Shard>, bucket: impl Into<String>, key: impl Into<String>) -> Self {
         let (shard, bucket, key) = (Rc::clone(shard), bucket.into(), key.into());
-        CachedObject(Rc::new(Inner { shard, bucket, key, mapping: RefCell::default() }))
+        let (mapping, lookup) = (RefCell::default(), RefCell::default());
+        CachedObject(Rc::new(Inner { shard, bucket, key, mapping, lookup }))
     }
 
     /// Reads exactly a range. The caller bounds the reads in flight, and must not be a handler of the cache's calls.
@@ -63,7 +68,7 @@ impl CachedObject {
         Some(async move {
             let Inner { shard, bucket, key, .. } = &*object;
             if shard.origin.of(bucket).is_at_ease(NameRef { bucket, key })
-                && let Ok(mapping) = find_version(shard, bucket, key).await
+                && let Ok(mapping) = object.look_up().await
             {
                 object.begin_fills(mapping, range);
             }
@@ -72,6 +77,18 @@ impl CachedObject {
 }
 
 impl Inner {
+    /// Finds the version. Concurrent callers share the result, because the cache takes the object for mutable and would
+    /// send a request for each of them.
+    async fn look_up(&self) -> Result<Arc<Mapping>, ReadError> {
+        let lookup = Rc::clone(&self.lookup.borrow());
+        let find = || async {
+            let result = find_version(&self.shard, &self.bucket, &self.key).await;
+            self.lookup.take();
+            result
+        };
+        lookup.get_or_init(find).await.clone()
+    }
+
     fn begin_fills(&self, mapping: Arc<Mapping>, range: ByteRange) {
         if range.end <= mapping.length {
             fill::prepare_all(&self.shard, &mapping, &Signer::Node, range);
@@ -84,7 +101,7 @@ impl Inner {
             let known = self.mapping.borrow().clone();
             let mapping = match known {
                 Some(mapping) => mapping,
-                None => find_version(&self.shard, &self.bucket, &self.key).await?,
+                None => self.look_up().await?,
             };
             if range.end > mapping.length {
                 return Err(ReadError::Status(416));
