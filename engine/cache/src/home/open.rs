@@ -149,8 +149,12 @@ pub fn find(
     want: &OpenWant,
     signer: &Signer,
 ) -> Option<Found> {
-    let mapping = authoritative(shard, name, signer)
-        .or_else(|| lookup::pinned(shard, name, signer, want.pinned?))?;
+    let mapping = authoritative(shard, name, signer).or_else(|| {
+        if want.is_own && want.requester == Requester::Local && *signer == Signer::Node {
+            return lookup::named_by_catalog(shard, name);
+        }
+        lookup::pinned(shard, name, signer, want.pinned?)
+    })?;
     let is_passing = want.is_own && !is_settled(shard, name);
     if is_passing || lacks_checksums(&mapping, want) || want.requester == Requester::DoubtingPeer {
         return None;

@@ -28,6 +28,13 @@ pub(super) fn authoritative(
     fresh(shard, name, signer, Use::AtOnce)
 }
 
+/// The mapping for one of the node's own reads. A catalog has named the file, so it needs no confirmation, although a
+/// manifest list or a manifest is read before the index has it.
+#[cold]
+pub(super) fn named_by_catalog(shard: &Shard, name: NameRef<'_>) -> Option<Arc<Mapping>> {
+    fresh(shard, name, &Signer::Node, Use::Own)
+}
+
 /// The mapping for a range request that names its version, if the origin has confirmed that version lately. The client
 /// has opened the object before, and wants no other version.
 #[cold]
@@ -64,6 +71,8 @@ enum Use {
     AtOnce,
     /// For a request that names the version. The limits of a mutable object are extended by `pinned_time`.
     Pinned,
+    /// For one of the node's own reads.
+    Own,
     /// Neither the owner node nor the origin has responded.
     InOutage,
 }
@@ -87,7 +96,9 @@ fn fresh(shard: &Shard, name: NameRef<'_>, signer: &Signer, when: Use) -> Option
         return None;
     }
     let needs_no_confirmation = |entry: &mut Entry| {
-        entry.confirm_by > now || when == Use::InOutage || is_declared(shard, entry)
+        entry.confirm_by > now
+            || matches!(when, Use::Own | Use::InOutage)
+            || is_declared(shard, entry)
     };
     let is_fresh = match entry.freshness {
         Freshness::Immutable => needs_no_confirmation(entry),
