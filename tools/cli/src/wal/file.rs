@@ -73,7 +73,7 @@ impl Archive {
         })
     }
 
-    /// A segment if it is complete and sound, as nearly all are. That needs no request to the origin once it is cached.
+    /// A segment if it is complete and sound, as nearly all are. Once it is cached, the origin sends none of its bytes.
     pub(super) async fn load_cached(
         &self,
         segment: Segment,
