@@ -80,9 +80,7 @@ class Stack:
                 s3.get_object(Bucket=bucket, Key=key)["Body"].read()
 
     def query_process(self, keys: Settings | None = None) -> QueryProcess:
-        """A new `nilas-query` on the node, with default settings except for `keys` and for how long it caches a table."""
-        # DuckDB caches a table for as long, so that neither side's time depends on the catalog.
-        keys = {"query.table_ttl": "30s", **(keys or {})}
+        """A new `nilas-query` on the node, with default settings except for `keys`."""
         return QueryProcess(self.seaweed, self.folder / secrets.token_hex(4), keys, node=self.node, program=self.options.program)
 
     def __enter__(self) -> Self:

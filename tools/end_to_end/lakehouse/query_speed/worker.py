@@ -14,8 +14,6 @@ from typing import Any
 
 from .. import engine
 
-# As long as the `query.table_ttl` of `Stack.query_process`.
-ATTACH_OPTIONS = ["MAX_TABLE_STALENESS '30 seconds'"]
 # The defaults of `query.memory_bytes` and `query.column_cache_bytes` together.
 MEMORY_LIMIT = "3GiB"
 
@@ -56,7 +54,8 @@ def _copy(connection: Any, namespace: str, database: pathlib.Path) -> None:
 def main() -> None:
     job = _receive()
     interpreter_bytes = memory_bytes(os.getpid(), "VmRSS")
-    connection = engine.attach_duckdb(job["catalog"], job["node"], ATTACH_OPTIONS)
+    # Without `MAX_TABLE_STALENESS`, DuckDB asks the catalog for each query, as `nilas-query` does.
+    connection = engine.attach_duckdb(job["catalog"], job["node"])
     settings = {
         "threads": cores(),
         "memory_limit": MEMORY_LIMIT,
