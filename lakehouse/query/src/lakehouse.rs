@@ -20,6 +20,7 @@ mod metadata;
 mod name;
 mod new_file;
 mod ownership;
+mod permits;
 mod rename;
 mod schema_history;
 mod store;

@@ -59,6 +59,11 @@ impl NodeKey {
         self.grant.signer == Signer::Node && self.grant.limits.numbers() == LimitNumbers::default()
     }
 
+    /// The identity with which the node sends its holder's requests to the origin.
+    pub fn signer(&self) -> &Signer {
+        &self.grant.signer
+    }
+
     /// What requests to the node are signed with.
     pub fn signing_key(&self) -> SigningKey {
         SigningKey {

@@ -87,7 +87,7 @@ impl DerivedCache {
 
 impl Table {
     /// The `T` that is cached for this table under `key`, or else the value of `load`, which also returns its heap
-    /// size. The caller must first check with [`Table::permit`] every file that the value is derived from.
+    /// size. The caller must check with [`Table::authorise`] every file that the value is derived from.
     pub(crate) async fn cached<T: Any + Send + Sync>(
         &self,
         key: impl Hash,

@@ -12,6 +12,7 @@ use nilas_iceberg::catalog::StorageCredential;
 use nilas_origin::{OriginSettings, SigningKey};
 use nilas_service::access::{Mode, SYSTEM_NAMESPACE, Session, SessionIssuer, is_scoped_token};
 
+use super::permits::{Holder, Permits};
 use super::store::{Node, StorageKey, TableStore};
 use super::table_cache::CatalogEntry;
 use super::{Access, Table, TableName};
@@ -22,6 +23,8 @@ use crate::error::{ErrorKind, Result};
 const SESSION_LIFETIME_DEFAULT: Duration = Duration::from_secs(12 * 3600);
 /// How the session tokens of a node's catalog proxy begin.
 const NODE_TOKEN_PREFIX: &str = "nilas1.";
+/// The parts of a vended key.
+const KEY_PROPERTIES: [&str; 3] = ["s3.access-key-id", "s3.secret-access-key", "s3.session-token"];
 
 pub(super) struct Authoriser {
     node: Arc<Node>,
@@ -70,7 +73,8 @@ impl Authoriser {
             OriginSettings::S3(_) | OriginSettings::Cloud(_) => None,
         };
         let locations = Locations { buckets: config.buckets.allow.clone(), directory };
-        let node = Arc::new(Node { url: config.query.node.clone(), locations, transport });
+        let permits = Permits::new(config.cache.authorisation_ttl, clock.clone());
+        let node = Arc::new(Node { url: config.query.node.clone(), locations, transport, permits });
         let issuer = config.auth.session_secret.as_ref().map(SessionIssuer::of_secret);
         Authoriser { node, keys, storage_key: config.query.storage_key.clone(), issuer, clock }
     }
@@ -154,7 +158,7 @@ impl Authoriser {
     ) -> Result<TableStore> {
         let keys = match &caller.credential {
             Credential::Node(key) => vec![node_key(key, String::new())],
-            Credential::Bearer(_) => match self.vended_keys(entry) {
+            Credential::Bearer(_) => match self.vended_keys(caller, entry) {
                 vended if vended.is_empty() => vec![self.storage_key(name, entry)?],
                 vended => vended,
             },
@@ -187,7 +191,7 @@ impl Authoriser {
 
     /// The vended keys, longest prefix first. Some catalogs declare only the table's location but grant all of its
     /// folders, so the key for that location comes again at the end, for every other path. The origin decides.
-    fn vended_keys(&self, entry: &CatalogEntry) -> Vec<StorageKey> {
+    fn vended_keys(&self, caller: &Caller, entry: &CatalogEntry) -> Vec<StorageKey> {
         let path = |text: &str| {
             let place = self.node.locations.prefix(text);
             place.map(|(bucket, key)| format!("{bucket}/{key}"))
@@ -196,7 +200,14 @@ impl Authoriser {
             // Without a bucket, as in "s3" or "s3://", a prefix stands for every location.
             let has_bucket = credential.prefix.split_once("://").is_some_and(|it| !it.1.is_empty());
             let prefix = if has_bucket { path(&credential.prefix)? } else { String::new() };
-            Some(StorageKey { prefix, scope: None, key: self.accepted_by_node(credential)? })
+            let vended = KEY_PROPERTIES.map(|name| credential.config.get(name));
+            let holder = Holder::of_vended_key(caller, vended);
+            Some(StorageKey {
+                prefix,
+                scope: None,
+                key: self.accepted_by_node(credential)?,
+                holder,
+            })
         });
         let mut keys: Vec<StorageKey> = usable.collect();
         keys.sort_by_key(|key| std::cmp::Reverse(key.prefix.len()));
@@ -210,9 +221,8 @@ impl Authoriser {
     fn accepted_by_node(&self, credential: &StorageCredential) -> Option<SigningKey> {
         let property =
             |name: &str| credential.config.get(name).filter(|it| !it.is_empty()).cloned();
-        let access_key = property("s3.access-key-id")?;
-        let secret_key = property("s3.secret-access-key")?;
-        let session_token = property("s3.session-token");
+        let [access_key, secret_key, session_token] = KEY_PROPERTIES.map(property);
+        let (access_key, secret_key) = (access_key?, secret_key?);
         let is_known = match &session_token {
             Some(token) => token.starts_with(NODE_TOKEN_PREFIX) || is_scoped_token(token),
             None => self.keys.get(&access_key).is_some(),
@@ -230,5 +240,6 @@ impl Authoriser {
 }
 
 fn node_key(key: &NodeKey, prefix: String) -> StorageKey {
-    StorageKey { prefix, scope: Some(key.clone()), key: key.signing_key() }
+    let holder = Holder::of_node_key(key);
+    StorageKey { prefix, scope: Some(key.clone()), key: key.signing_key(), holder }
 }

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
-use nilas_base::HashMap;
+use nilas_base::{HashMap, Monotonic};
 use nilas_catalog_client::Locations;
 use nilas_http::Transport;
 use nilas_origin::SigningKey;
@@ -24,10 +24,13 @@ use object_store::{
 };
 
 use super::create_only::CreateOnly;
+use super::permits::{Holder, Permits, Subject};
 use crate::caller::NodeKey;
 use crate::error::{ErrorKind, QueryError, Result};
 
 const DELETES_IN_FLIGHT_MAX: usize = 16;
+/// Reads of one byte, each of which may wait for the origin.
+const CHECKS_IN_FLIGHT_MAX: usize = 32;
 /// Ends the message for a missing file, which stays recognisable when other errors quote it.
 const MISSING_FILE: &str =
     "does not exist; if its snapshot has just expired, run the statement again";
@@ -39,6 +42,7 @@ pub(super) struct Node {
     pub(super) url: String,
     pub(super) locations: Locations,
     pub(super) transport: Transport,
+    pub(super) permits: Permits,
 }
 
 /// A key for the paths that begin with `prefix`.
@@ -48,6 +52,7 @@ pub(super) struct StorageKey {
     /// The node credential, if it is one. Its scope is checked here too, because a cache hit does not reach the node.
     pub(super) scope: Option<NodeKey>,
     pub(super) key: SigningKey,
+    pub(super) holder: Holder,
 }
 
 /// Clones share their clients.
@@ -95,8 +100,41 @@ impl TableStore {
         Ok(path)
     }
 
-    pub(super) fn has_vended_key(&self, path: &Path) -> bool {
-        !self.select(path).is_ok_and(|(index, ..)| self.keys[index].scope.is_some())
+    /// Fails unless the node has lately let the caller read the file, or does so now. Returns the end of the permit.
+    pub(super) async fn authorise(&self, path: &Path) -> Result<Monotonic> {
+        let (permits, holder) = (&self.node.permits, self.holder(path)?);
+        if let Some(end) = permits.find(holder, Subject::File(path.as_ref())) {
+            return Ok(end);
+        }
+        let end = permits.next_end(holder);
+        self.get_range(path, 0..1).boxed().await?;
+        Ok(end)
+    }
+
+    /// The same for the files at `locations`, which `set` identifies. A repeated call costs one lookup, so it does not
+    /// check the scope of an access key for each file.
+    pub(super) async fn authorise_all(&self, set: &[u8; 32], locations: &[String]) -> Result<()> {
+        let Some(first) = locations.first() else { return Ok(()) };
+        let (permits, holder) = (&self.node.permits, self.holder(&self.path(first)?)?);
+        if permits.find(holder, Subject::Files(set)).is_some() {
+            return Ok(());
+        }
+        // Alone, so that a new vended key costs one request if the caller has permits for the other files.
+        let mut end = self.authorise(&self.path(first)?).await?;
+        let check =
+            |index: usize| async move { self.authorise(&self.path(&locations[index])?).await };
+        let mut checks = futures::stream::iter(1..locations.len())
+            .map(check)
+            .buffer_unordered(CHECKS_IN_FLIGHT_MAX);
+        while let Some(other) = checks.try_next().await? {
+            end = end.min(other);
+        }
+        permits.record(holder, Subject::Files(set), end);
+        Ok(())
+    }
+
+    fn holder(&self, path: &Path) -> Result<&Holder> {
+        Ok(&self.keys[self.select(path)?.0].holder)
     }
 
     /// A whole file, or exactly the range.
@@ -318,8 +356,14 @@ impl ObjectStore for TableStore {
 
     async fn get_opts(&self, path: &Path, options: GetOptions) -> object_store::Result<GetResult> {
         let (client, key) = self.route(path)?;
+        let (permits, holder) = (&self.node.permits, self.holder(path).map_err(wrap)?);
+        // A HEAD does not show that the caller may decrypt the file.
+        let permit_end = (!options.head).then(|| permits.next_end(holder));
         let result = client.get_opts(&key, options).await;
         let mut result = result.map_err(|error| self.explain(path, error))?;
+        if let Some(end) = permit_end {
+            permits.record_read(holder, path.as_ref(), end);
+        }
         result.meta.location = path.clone();
         Ok(result)
     }
@@ -380,19 +424,26 @@ impl MultipartUpload for Upload {
 
 #[cfg(test)]
 mod tests {
-    use nilas_base::Glob;
+    use std::time::Duration;
+
+    use nilas_base::{Clock, Glob, Secret};
     use proptest::prelude::*;
 
     use super::*;
+    use crate::caller::{Caller, Credential};
 
     fn confined_to(prefix: &str) -> TableStore {
         let locations = Locations { buckets: vec![Glob::new("*")], directory: None };
-        let node = Node { url: String::new(), locations, transport: Transport::new().unwrap() };
+        let permits = Permits::new(Duration::ZERO, Clock::system());
+        let node =
+            Node { url: String::new(), locations, transport: Transport::new().unwrap(), permits };
+        let caller = Caller { id: "c".into(), credential: Credential::Bearer(Secret::new("t")) };
+        let holder = Holder::of_vended_key(&caller, "a");
         let key =
             SigningKey { access_key: "a".into(), secret_key: "s".into(), session_token: None };
         TableStore::new(
             Arc::new(node),
-            vec![StorageKey { prefix: prefix.into(), scope: None, key }],
+            vec![StorageKey { prefix: prefix.into(), scope: None, key, holder }],
         )
     }
 

@@ -1,8 +1,9 @@
 //! A table as one caller loaded it: its metadata, and its files through the caches.
-//! Each method checks the caller's access to a path before it looks into a cache.
+//! Each method checks the caller's scope before it looks into a cache, and its permit before it returns what it found.
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::hash::Hash;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use roaring::RoaringTreemap;
 
 use super::cache::{AddedBy, Content, FileCaches, FileKey};
 use super::column_cache::{ColumnCache, FileIdentity};
-use super::derived::DerivedCache;
+use super::derived::{DerivedCache, digest};
 use super::footer::Footer;
 use super::maintenance::Claim;
 use super::manifest::ManifestList;
@@ -127,9 +128,21 @@ impl Table {
         self.ownership.is_some()
     }
 
-    /// Fails unless the caller may read the file at `location`.
+    /// Fails unless the caller's credentials cover the file at `location`. The origin may still refuse it.
     pub(crate) fn permit(&self, location: &str) -> Result<()> {
         self.files.store.permitted_path(location).map(drop)
+    }
+
+    /// Fails unless the origin also lets the caller read the file. It makes no request soon after a read.
+    pub(crate) async fn authorise(&self, location: &str) -> Result<()> {
+        self.files.store.authorise(&self.path(location)?).await.map(drop)
+    }
+
+    /// The same for several files. `set` must differ for any other list of this table's files.
+    pub(crate) async fn authorise_all(&self, set: impl Hash, locations: &[String]) -> Result<()> {
+        locations.iter().try_for_each(|location| self.permit(location))?;
+        let set = digest((&self.name, self.files.uuid, set));
+        self.files.store.authorise_all(&set, locations).boxed().await
     }
 
     /// The path of a file with rows or their bounds, if the caller may read it through this table.
@@ -149,7 +162,8 @@ impl Table {
         &self.files.caches.columns
     }
 
-    /// A data file's name in the column cache, unless that is off. Fails unless the caller may read the file.
+    /// A data file's name in the column cache, unless that is off. `etag` comes from [`Table::tagged_footer`], which
+    /// has checked that the caller may read the file.
     pub(crate) fn file_identity(
         &self,
         entry: &ManifestEntry,
@@ -163,11 +177,6 @@ impl Table {
             footer: self.files.footer_key(&path, entry),
             etag: etag.to_owned(),
         })))
-    }
-
-    /// Whether the caller reads a file with credentials from a catalog, which only the node can check.
-    pub(crate) fn has_vended_key(&self, path: &Path) -> bool {
-        self.files.store.has_vended_key(path)
     }
 
     /// The sequence number of the next snapshot.
@@ -192,7 +201,9 @@ impl Table {
             let (files, path, snapshot) = (self.files.clone(), path.clone(), snapshot.clone());
             async move { ManifestList::parse(&files.read(&path, None).await?, &snapshot) }
         };
-        self.files.caches.manifests.get(self.files.key(&path, content), load).await
+        let found = self.files.caches.manifests.get(self.files.key(&path, content), load).await?;
+        self.files.store.authorise(&path).await?;
+        Ok(found)
     }
 
     /// A manifest, with the snapshot IDs, sequence numbers and row IDs that its entries inherit.
@@ -219,7 +230,9 @@ impl Table {
             };
             async move { manifest::parse(&files.read(&path, None).await?, &file, &table) }
         };
-        self.files.caches.manifests.get(self.files.key(&path, content), load).await
+        let found = self.files.caches.manifests.get(self.files.key(&path, content), load).await?;
+        self.files.store.authorise(&path).await?;
+        Ok(found)
     }
 
     /// A metadata file, or a range of it, through the `file` cache.
@@ -248,7 +261,9 @@ impl Table {
         let path = self.own_path(entry.file_path()).await?;
         let (key, size) = (self.files.footer_key(&path, entry), entry.file_size_in_bytes());
         let load = || footer::load(self.files.store.clone(), path.clone(), size);
-        self.files.caches.footers.get(key, load).await
+        let footer = self.files.caches.footers.get(key, load).await?;
+        self.files.store.authorise(&path).await?;
+        Ok(footer)
     }
 
     /// A range of a data file, and the file's ETag. It bypasses the caches.
@@ -273,15 +288,17 @@ impl Table {
         overwritten(path)
     }
 
-    /// The positions that `compare` finds in some files, which `digest` identifies. Unlike a load, it is not shared
-    /// while it runs, so it ends with its query.
+    /// The positions that `compare` finds in the files at `locations`, which `digest` identifies. Unlike a load, it
+    /// is not shared while it runs, so it ends with its query.
     pub(crate) async fn comparison(
         &self,
         digest: [u8; 32],
+        locations: &[String],
         compare: impl Future<Output = Result<Vec<RoaringTreemap>>>,
     ) -> Result<Arc<Vec<RoaringTreemap>>> {
         let key = self.files.key(&Path::default(), Content::Comparison { digest });
         if let Some(found) = self.files.caches.manifests.find(&key).await {
+            self.authorise_all(digest, locations).await?;
             return Ok(found);
         }
         let positions = Arc::new(compare.await?);
@@ -334,6 +351,7 @@ impl TableFiles {
         if bytes.len() > CACHED_FILE_BYTES_MAX {
             cache.remove(&key).await;
         }
+        self.store.authorise(path).await?;
         Ok(Bytes::clone(&bytes))
     }
 }

@@ -3,6 +3,8 @@
 //! memory, the files are read several times, each time for a share of the digests. The result is
 //! cached, because each page of the commit needs it.
 
+use std::collections::BTreeSet;
+
 use datafusion::arrow::row::{RowConverter, SortField};
 use iceberg::spec::TableProperties;
 use roaring::RoaringTreemap;
@@ -34,13 +36,22 @@ pub(crate) async fn exclude(reader: &Reader, parts: &mut Vec<Part>) -> Result<()
         return Ok(());
     }
     let compared: Vec<&Part> = files.iter().map(|part| &**part).collect();
+    let locations = locations(&compared);
     let comparison = Box::pin(compare(reader, &compared));
-    let changed = reader.table.comparison(identity(reader, &compared), comparison).await?;
+    let changed =
+        reader.table.comparison(identity(reader, &compared), &locations, comparison).await?;
     for (file, positions) in files.iter_mut().zip(changed.iter()) {
         file.selection = Selection::Positions(positions.clone());
     }
     parts.retain(|part| !matches!(&part.selection, Selection::Positions(left) if left.is_empty()));
     Ok(())
+}
+
+/// Of the data files and their delete files.
+fn locations(files: &[&Part]) -> Vec<String> {
+    let files = files.iter().flat_map(|part| part.task.deletes.iter().chain([&part.task.data]));
+    let distinct: BTreeSet<&str> = files.map(|file| file.entry.file_path()).collect();
+    distinct.into_iter().map(str::to_owned).collect()
 }
 
 /// Covers all that the result depends on: the columns, and each file with its partition and deletes.

@@ -12,7 +12,7 @@ use datafusion::arrow::array::{ArrayRef, Int64Array};
 use datafusion::datasource::physical_plan::parquet::RowGroupAccess;
 use datafusion::error::Result;
 use datafusion::parquet::arrow::arrow_reader::{ArrowReaderMetadata, RowSelection};
-use datafusion::parquet::arrow::async_reader::{AsyncFileReader, ParquetRecordBatchStream};
+use datafusion::parquet::arrow::async_reader::ParquetRecordBatchStream;
 use datafusion::parquet::arrow::{ParquetRecordBatchStreamBuilder, ProjectionMask};
 use futures::TryStreamExt;
 
@@ -39,8 +39,6 @@ pub(super) struct FileColumns {
     pub cached_as: Option<Arc<FileIdentity>>,
     /// Whether other partitions read other rows of the same row groups.
     pub is_divided: bool,
-    /// Whether the node must still accept the caller's credentials before cached rows are returned.
-    pub needs_authorisation: bool,
 }
 
 enum Chunk {
@@ -84,11 +82,7 @@ impl FileColumns {
     }
 
     /// Starts to read the rows that `access` selects. To fill the cache, it may read the row group's other rows too.
-    pub(crate) async fn open(
-        &mut self,
-        group: usize,
-        access: &RowGroupAccess,
-    ) -> Result<GroupRows> {
+    pub(crate) fn open(&self, group: usize, access: &RowGroupAccess) -> Result<GroupRows> {
         let rows = self.rows_in(group);
         let mut ranges = selected_ranges(access, rows);
         let mut selected_rows: usize = ranges.iter().map(|range| range.len()).sum();
@@ -118,9 +112,6 @@ impl FileColumns {
                 builder = builder.with_row_selection(selection);
             }
             decoder = Some(builder.build()?);
-        } else if self.needs_authorisation && !chunks.is_empty() {
-            self.reader.get_bytes(0..1).await?;
-            self.needs_authorisation = false;
         }
         Ok(GroupRows {
             group,

@@ -113,7 +113,6 @@ impl Opener {
                 .file_identity(entry, &etag)?
                 .filter(|_| self.source.uses_cache),
             is_divided: false,
-            needs_authorisation: storage.table.has_vended_key(part.path()),
         };
         let mut groups = 0..columns.metadata.metadata().num_row_groups();
         columns.is_divided = part.range() != (0, part.object_meta.size)
@@ -336,7 +335,7 @@ impl OpenFile {
             {
                 continue;
             }
-            self.group = Some(self.columns.open(group, &access).await?);
+            self.group = Some(self.columns.open(group, &access)?);
         }
     }
 

@@ -1,18 +1,15 @@
 //! One snapshot of a table, as one caller may read it. What is derived from it is cached for all callers, so
 //! opening it checks the caller's access to every file of the snapshot.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
 
 use datafusion::execution::SessionState;
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::{StreamExt, TryStreamExt, stream};
 use iceberg::spec::Snapshot;
-use nilas_base::{HashSet, Monotonic};
-use object_store::ObjectStoreExt;
 use tokio::sync::SemaphorePermit;
 
-use crate::caller::Credential;
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, NameDefaults, Table, TableName, digest};
 use crate::scan::{
@@ -26,12 +23,6 @@ const BATCH_ROWS_MAX: usize = 1024;
 pub(super) const FILES_IN_FLIGHT_MAX: usize = 4;
 /// An estimate for a manifest entry, which a cached listing keeps in memory.
 const ENTRY_BYTES: usize = 1024;
-/// How often the origin confirms an access key, unless `query.table_ttl` is longer. Its scope is checked every time.
-const KEY_PROBE_INTERVAL: Duration = Duration::from_secs(300);
-
-/// When the origin last let a caller read a table's data.
-#[derive(Default)]
-struct Probed(Mutex<Option<Monotonic>>);
 
 /// Identifies a data file in cache keys.
 #[derive(Clone, Copy)]
@@ -47,8 +38,8 @@ pub(super) struct FileKey {
 struct Listing {
     tasks: Vec<FileTask>,
     keys: Vec<FileKey>,
-    /// Of every manifest, data file and delete file.
-    locations: HashSet<String>,
+    /// Of the manifest list, and of every manifest, data file and delete file.
+    locations: Vec<String>,
     rows: u64,
 }
 
@@ -99,13 +90,11 @@ impl Source {
             None => Arc::default(),
             Some(snapshot) => {
                 table.permit(snapshot.manifest_list())?;
-                table.cached(snapshot_key(snapshot), list(table, snapshot)).await?
+                let listing = table.cached(snapshot_key(snapshot), list(table, snapshot)).await?;
+                table.authorise_all(snapshot_key(snapshot), &listing.locations).await?;
+                listing
             }
         };
-        listing.locations.iter().try_for_each(|location| table.permit(location))?;
-        if let Some(task) = listing.tasks.first() {
-            probe(query, table, task.data.entry.file_path()).await?;
-        }
         let name_mapping = table.metadata.properties().get(NAME_MAPPING_PROPERTY);
         let schema_key = digest((scan.iceberg_schema().schema_id(), name_mapping));
         let (vector_bytes, session) = Default::default();
@@ -195,23 +184,6 @@ impl Source {
     }
 }
 
-/// Reads one byte of a data file as the caller. The origin may refuse vended credentials, or a key's own origin
-/// identity, and a search of cached rows would never find out.
-async fn probe(query: &Query, table: &Table, location: &str) -> Result<()> {
-    let (ttl, now) = (query.service.config.table_ttl, query.service.clock.now());
-    let interval = match query.caller.credential {
-        Credential::Node(_) => ttl.max(KEY_PROBE_INTERVAL),
-        Credential::Bearer(_) => ttl,
-    };
-    let probed = table.cached(&query.caller.id, async { Ok((Probed::default(), 0)) }).await?;
-    let last = || probed.0.lock().unwrap_or_else(PoisonError::into_inner);
-    if last().is_none_or(|at| now.since(at) >= interval) {
-        Box::pin(table.store().get_range(&table.path(location)?, 0..1)).await?;
-        *last() = Some(now);
-    }
-    Ok(())
-}
-
 fn snapshot_key(snapshot: &Snapshot) -> (i64, i64, &str) {
     (snapshot.snapshot_id(), snapshot.timestamp_ms(), snapshot.manifest_list())
 }
@@ -230,7 +202,8 @@ async fn list(table: &Table, snapshot: &Snapshot) -> Result<(Listing, usize)> {
     }
     let mut listing = Listing::default();
     let manifests = table.manifest_list(snapshot).await?;
-    listing.locations.extend(manifests.entries().iter().map(|file| file.manifest_path.clone()));
+    let mut locations = BTreeSet::from([snapshot.manifest_list().to_owned()]);
+    locations.extend(manifests.entries().iter().map(|file| file.manifest_path.clone()));
     let tasks = plan_files(table, snapshot, &[]).await?;
     let mut references = 0;
     for task in &tasks {
@@ -245,8 +218,9 @@ async fn list(table: &Table, snapshot: &Snapshot) -> Result<(Listing, usize)> {
         listing.rows += rows;
         references += task.deletes.len();
         let files = task.deletes.iter().chain([&task.data]);
-        listing.locations.extend(files.map(|file| file.entry.file_path().to_owned()));
+        locations.extend(files.map(|file| file.entry.file_path().to_owned()));
     }
+    listing.locations = locations.into_iter().collect();
     let bytes = listing.locations.len() * ENTRY_BYTES + references * size_of::<LiveFile>();
     Ok((Listing { tasks, ..listing }, bytes))
 }

@@ -56,6 +56,11 @@ pub(super) async fn find(
         if !is_usable(entry.snapshot_id) {
             break;
         }
+        match table.authorise(location).await {
+            // The file has been deleted since its footer was cached.
+            Err(error) if error.kind == ErrorKind::Internal => continue,
+            result => result?,
+        }
         let load = or_absent(source, file, read_index(source, file, entry));
         if let Some(index) = &*table.cached((key, field_id), load).await? {
             return Ok(Some(Arc::clone(index)).filter(|index| definition.can_use(index)));

@@ -117,6 +117,7 @@ pub(crate) async fn find(
             Ok::<_, QueryError>((records, (end - start) * RECORD_BYTES))
         };
         let records = table.cached((file, start, end), load).await?;
+        table.authorise(file).await?;
         match records.binary_search_by_key(&hash, |it| it.hash) {
             Ok(index) => return Ok(Some(records[index])),
             Err(0) => blocks.end = block,
