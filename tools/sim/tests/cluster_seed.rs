@@ -83,7 +83,7 @@ fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
         (Mutation::OpenWriteNotHeld, 84, "all members could acknowledge"),
         (Mutation::GapIgnored, 8, "contact was restored"),
         (Mutation::PeerMappingNeverExpires, 934, "contact was restored"),
-        (Mutation::RefillDuringPurge, 141, "purge"),
+        (Mutation::RefillDuringPurge, 209, "purge"),
     ];
     assert_eq!(known.map(|(mutation, ..)| mutation), Mutation::OF_CLUSTER);
     let stale_replica = (Mutation::ReplicaOutlivesMapping, 3, "it misses write");
