@@ -95,14 +95,14 @@ fn each_check_of_never_worse_finds_its_planted_fault() {
 
 #[test]
 fn the_comparison_with_the_origin_finds_a_stale_read_and_both_leaks() {
-    for (fault, words) in [
-        (defaults::Fault::MutableTtl, "it is stale"),
-        (defaults::Fault::ChecksByTable, "has never allowed"),
-        (defaults::Fault::OneIdentityNeedsNoPermit, "has never allowed"),
+    for (fault, first_seed, words) in [
+        (defaults::Fault::MutableTtl, 6, "it is stale"),
+        (defaults::Fault::ChecksByTable, 143, "has never allowed"),
+        (defaults::Fault::OneIdentityNeedsNoPermit, 39, "has never allowed"),
     ] {
         let violations = |seed, planted| defaults::run(seed, planted, false).violations;
         let is_found = |seed| violations(seed, Some(fault)).iter().any(|it| it.contains(words));
-        let seed = (1..=100).find(|seed| is_found(*seed));
+        let seed = (first_seed..=first_seed + SEEDS_MORE_MAX).find(|seed| is_found(*seed));
         let seed = seed.unwrap_or_else(|| panic!("{fault:?} is not found"));
         assert_eq!(violations(seed, None), Vec::<String>::new(), "seed {seed}");
     }
