@@ -145,15 +145,15 @@ impl Devices {
 fn main() -> ExitCode {
     // The alias takes arguments with and without a leading `--`.
     let arguments = Arguments::parse_from(std::env::args().filter(|argument| argument != "--"));
-    if arguments.never_worse {
-        return run_never_worse(&arguments);
+    match arguments {
+        Arguments { never_worse: true, .. } => run_never_worse(&arguments),
+        Arguments { defaults: true, .. } => run_defaults(&arguments),
+        Arguments { promises: true, .. } => run_promises(&arguments),
+        _ => run_workload(&arguments),
     }
-    if arguments.defaults {
-        return run_defaults(&arguments);
-    }
-    if arguments.promises {
-        return run_promises(&arguments);
-    }
+}
+
+fn run_workload(arguments: &Arguments) -> ExitCode {
     let planted = arguments.mutation.as_deref();
     let (mistake, loss) = (planted.and_then(Mistake::named), planted.and_then(Loss::named));
     let wal_mutation = planted.and_then(WalMutation::named);
@@ -202,7 +202,7 @@ fn main() -> ExitCode {
         return print_journal(&run_seed(arguments.first_seed));
     }
     let batch = arguments.batch(mistake);
-    let code = report(&play_until(&batch, planted.is_some(), run_seed), &arguments);
+    let code = report(&play_until(&batch, planted.is_some(), run_seed), arguments);
     if arguments.write_back {
         println!("{}", coverage.lock().expect("adding does not panic"));
     } else if arguments.block {

@@ -1,4 +1,6 @@
 //! Records what a response has shown: the mapping, how long it is fresh, and which identity may read it.
+//!
+//! A response installs nothing if a write to its key began or ended while the request was under way.
 
 use std::rc::Rc;
 use std::sync::Arc;
