@@ -62,6 +62,6 @@ impl Head {
             lease: Some(lease),
             written: None,
         };
-        learn(shard, &mapping, asking, Shown::Bytes);
+        learn(shard, &mapping, asking, Shown::Headers);
     }
 }
