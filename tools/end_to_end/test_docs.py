@@ -8,12 +8,15 @@ import urllib.parse
 
 import markdown_it
 import pytest
+import yaml
 
 from lakehouse import programs
 from lakehouse.docs import page
 from lakehouse.recorder import REPOSITORY
 
 FAILURE_MODES = 49
+# Has the form of an alert's name.
+SDK_ERROR = "NilasError"
 # These also name Rust modules, Helm values or patterns, which look like settings and metrics.
 NOT_GUIDES = ("CHANGELOG.md", "docs/ARCHITECTURE.md", "docs/CONFIGURATION.md", "docs/DEPLOYMENT.md")
 
@@ -73,9 +76,12 @@ def test_every_page_that_code_or_a_deployment_file_names_exists():
     assert found and not broken, "\n".join(broken)
 
 
-def test_every_alert_has_one_entry_in_troubleshooting():
-    alerts = re.findall(r"alert: (\w+)", page.read("deploy/monitoring/alerts.yml"))
-    assert sorted(re.findall(r"`(Nilas[A-Z]\w+)`", page.read("docs/TROUBLESHOOTING.md"))) == sorted(alerts)
+def test_every_alert_has_a_description_and_every_alert_that_a_page_names_exists():
+    rules = [rule for group in yaml.safe_load(page.read("deploy/monitoring/alerts.yml"))["groups"] for rule in group["rules"]]
+    assert rules and [rule["alert"] for rule in rules if not rule["annotations"].get("description")] == []
+    known = {rule["alert"] for rule in rules} | {SDK_ERROR}
+    for name in page.PAGES:
+        assert sorted(set(re.findall(r"`(Nilas[A-Z]\w+)`", page.read(name))) - known) == [], name
 
 
 def test_every_phrase_in_troubleshooting_is_in_a_message():
