@@ -1,4 +1,7 @@
-"""A working day on a full cache, by counts: the recorded trace of `cargo perf day`, repeated on a real node."""
+"""A working day on a full cache, by counts: the recorded trace of `cargo perf day`, repeated on a real node.
+
+The trace has Spark, Trino and DuckDB, with appends, a scan and a compaction. The node must meet its targets for origin bytes.
+"""
 
 import random
 

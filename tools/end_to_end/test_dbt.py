@@ -1,4 +1,7 @@
-"""dbt builds the manual's project with the printed profile, and its own tests of adapters pass."""
+"""dbt builds the manual's project with the printed profile, and its own tests of adapters pass.
+
+A long test runs that suite, with all its basic tests except that of an optional capability.
+"""
 
 import json
 import random

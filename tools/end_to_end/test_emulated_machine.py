@@ -1,6 +1,9 @@
 """The node on Linux 6.1 and 6.12 with an NVMe drive, a network card and two NUMA nodes, all emulated by QEMU.
 
 Zero-copy sends and polled reads need that hardware. The clients run on the host, so their responses pass through the card.
+
+Counters must show zero-copy sends, and registered and polled reads. Every byte must be right under eviction, with stalled
+clients, without root, and after a kill of the machine.
 """
 
 import concurrent.futures

@@ -1,6 +1,8 @@
 """A node's store on an emulated NVMe drive keeps every acknowledged write when the whole machine is killed under load.
 
 The clients, Postgres and the origin run on the host. The origin refuses all data until the end, so only the store has it.
+
+The store is on the raw drive or on XFS, and keeps objects, device writes and Postgres commits through twenty kills.
 """
 
 import concurrent.futures

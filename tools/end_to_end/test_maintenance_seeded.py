@@ -2,6 +2,10 @@
 
 In one test, engines write, tag and roll back a table. In the other, tables share a lake with foreign files and another
 catalog, are dropped and backed up, and the clock jumps.
+
+In the first, kept snapshots must match a model, no append may fail, no garbage may be left, and a planted deletion must be
+found. In the second, no foreign file may be touched, everything can be undone within its grace, and every backup must restore
+the model's state of its moment.
 """
 
 import random

@@ -1,4 +1,8 @@
-"""Shares and pins on real nodes, by the bytes that the origin is asked for and by `/admin/shares`."""
+"""Shares and pins on real nodes, by the bytes that the origin is asked for and by `/admin/shares`.
+
+A neighbour that reads everything three times must evict no guaranteed or pinned data: in memory, on a device, across a reload
+and a restart, and in a cluster.
+"""
 
 import concurrent.futures
 import contextlib

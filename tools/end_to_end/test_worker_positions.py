@@ -10,6 +10,8 @@ then compared with a computation in Python from the rows of its sources. All tab
     queue ---- stock (merge)
 
 These schedules run past days and never tick. Workers that tick every other second exist only around an outage.
+
+The test follows each mark, and then requires equality. The long suite also fills the disk of the tables, and that of Postgres.
 """
 
 import collections

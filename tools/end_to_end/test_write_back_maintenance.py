@@ -1,4 +1,8 @@
-"""Planned work on four nodes under mixed load, while uploads are always in flight: restarts, a join, a drain, an upgrade."""
+"""Planned work on four nodes under mixed load, while uploads are always in flight: restarts, a join, a drain, an upgrade.
+
+A cluster of a release, with dirty data, a stream and devices, is upgraded one member at a time. No client may get an error
+when a member stops or drains.
+"""
 
 import collections
 import contextlib

@@ -2,6 +2,8 @@
 
 The monotonic clock and the times of files stay true. Signed requests fail between processes with different clocks, so
 while it is wrong, a test uses SQL and the catalog's routes, and no S3 client of its own.
+
+With a maintenance interval of 1 s, a jump counts after 30 s, or after a second for each of its days.
 """
 
 import json

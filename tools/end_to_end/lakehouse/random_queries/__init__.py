@@ -1,1 +1,1 @@
-"""Seeded SQL statements, judged by DuckDB, PostgreSQL and Nilas itself. docs/TESTING.md describes the verdicts."""
+"""Seeded SQL statements, judged by DuckDB, PostgreSQL and Nilas itself. `judge` describes the verdicts."""

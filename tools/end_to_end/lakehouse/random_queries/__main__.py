@@ -1,6 +1,6 @@
 """Runs seeded statements on a temporary lakehouse. Fails if one is wrong or is refused without advice, or if over 2 % are refused.
 
-docs/TESTING.md describes the verdicts.
+lakehouse/random_queries/judge.py describes the verdicts.
 """
 
 import argparse

@@ -1,4 +1,23 @@
-"""Gives a seed's case its verdict, and shrinks the case and its tables if Nilas fails it."""
+"""Gives a seed's case its verdict, and shrinks the case and its tables if Nilas fails it.
+
+DuckDB and PostgreSQL are the oracles. Nilas also runs each case in one of six variants: without the optional rules of
+DataFusion's optimisers, without dynamic filters, without the column cache, with one partition, with five partitions and
+batches of three rows, or as the union of the rows for which a filter is true, false and null. Nilas's own passes, such as
+the ordering of joins, stay on.
+
+- `right`: The rows are those of both oracles, or of one if the other differs or fails. The variant has the same rows, or is
+  refused.
+- `wrong`: The oracles agree on other rows, or the variant has other rows.
+- `refused`: Both oracles accept the statement, and Nilas refuses it with advice (`ADVICE`). A fault of the planner gets
+  general advice, so read the list of kinds too.
+- `unexplained`: Both oracles accept the statement, and Nilas fails without advice or with an internal error. It also counts
+  as refused.
+- `doubtful`: The oracles do not agree, and neither has Nilas's rows. Read these, since the fault can be on either side.
+- `unjudged`: Both oracles fail, or Nilas and one of them. Also, DuckDB alone cannot fail a comparison of rows, whose nulls it
+  treats otherwise.
+
+The shrinker simplifies the generator's decisions, and then removes rows from the tables.
+"""
 
 import dataclasses
 import re

@@ -1,6 +1,6 @@
 """Samples SQLite's sqllogictest on a temporary lakehouse. Fails if a query is wrong, or if over 0.5 % are refused.
 
-docs/TESTING.md describes the sample and the verdicts.
+docs/TESTING.md describes the sample, and lakehouse/sqllogictest/runner.py the verdicts.
 """
 
 import argparse

@@ -2,6 +2,13 @@
 
 SQLite runs the statements. Before a query, the tables and views that it names are copied to Nilas if they have changed, each table
 in one commit. So Nilas runs only queries, exactly as they are written.
+
+- `right`: The query gives the recorded result. The files truncate numbers to integers or round them to three decimals, and
+  some record any word as 0. `7 / 2` is 3 in SQLite too.
+- `dialect`: The result differs from SQLite's, but equals that of DuckDB with `integer_division`. For example, casts to
+  integers round, and `REAL` has 32 bits.
+- `refused`: Any error, including a division by zero, for which SQLite returns null.
+- `wrong`: Any other result.
 """
 
 import contextlib
