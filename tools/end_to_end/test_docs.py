@@ -18,7 +18,7 @@ FAILURE_MODES = 49
 # Has the form of an alert's name.
 SDK_ERROR = "NilasError"
 # These also name Rust modules, Helm values or patterns, which look like settings and metrics.
-NOT_GUIDES = ("CHANGELOG.md", "docs/ARCHITECTURE.md", "docs/CONFIGURATION.md", "docs/DEPLOYMENT.md")
+NOT_GUIDES = ("CHANGELOG.md", "docs/ARCHITECTURE.md", "docs/CONFIGURATION.md", "docs/HELM.md")
 
 
 class Html(html.parser.HTMLParser):
