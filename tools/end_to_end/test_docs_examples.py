@@ -1,6 +1,7 @@
 """Every code block of the documentation works as pasted, or says why it is not run (docs/TESTING.md#documentation)."""
 
 import os
+import re
 
 import pytest
 
@@ -13,6 +14,51 @@ from lakehouse.matrix import install
 # Generated from templates with placeholders, which the client tests fill in and run.
 CLIENTS = "docs/CLIENTS.md"
 NODE_KEY = {"AWS_ACCESS_KEY_ID": "quickstart", "AWS_SECRET_ACCESS_KEY": "quickstart-secret"}
+# The flags change only what two nodes on one small machine cannot share.
+TWO_NODES = r"""
+```sh
+echo origin-secret | tee origin-secret > catalog-secret
+cp nilas.toml credentials.toml admin-token *-secret node.crt node.key /etc/nilas
+printf '127.0.1.%s nilas.internal\n' 5 6 >> /etc/hosts
+echo 'multi on' > /etc/host.conf
+for n in 5 6; do
+  mkdir disk$n
+  flags="--config /etc/nilas/nilas.toml --cluster.name node$n --server.shards 1 --cache.data_bytes 256MiB
+    --server.listen 127.0.1.$n:9000 --server.admin 127.0.1.$n:9001 --cluster.listen 127.0.1.$n:9002
+    --disk.path disk$n --disk.data_bytes 72MiB --disk.metadata_bytes 72MiB --disk.mapping_bytes 32MiB"
+  nilas-server $flags --check
+  nilas-server $flags & nodes="${nodes:-} $!"
+done
+admin() { curl -sS -H "Authorization: Bearer $(cat admin-token)" "http://127.0.1.$1:9001/$2"; }
+for n in 5 6; do
+  until [ "$(admin $n admin/cluster | grep -o '"active"' | wc -l)" = 2 ]; do sleep 0.2; done
+  until admin $n admin/tables | grep '"warm"'; do sleep 0.2; done
+  admin $n metrics | grep '^nilas_ready 1'
+done
+```
+"""
+THROUGH_BOTH_NODES = r"""
+```sh
+secret=$(sed -n 's/^secret_key = "\(.*\)"/\1/p' credentials.toml)
+s3() {
+  curl -sS --cacert ca.pem --aws-sigv4 aws:amz:us-east-1:s3 --user "engines:$secret" --resolve "nilas.internal:9000:127.0.1.$1" \
+    -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' "https://nilas.internal:9000/$2"
+}
+file=$(s3 5 'warehouse?list-type=2' | grep -o '[^>]*\.parquet' | sed -n '1s/=/%3D/gp')
+for n in 5 6; do s3 $n "warehouse/$file" > read$n; done
+cmp read5 read6 && head -c 4 read5
+```
+
+<!-- output -->
+```text
+PAR1
+```
+
+```sh
+kill $nodes
+for pid in $nodes; do while grep -qs 'State:.[^Z]' /proc/$pid/status; do sleep 0.1; done; done
+```
+"""
 
 
 @pytest.fixture(scope="module")
@@ -58,6 +104,15 @@ def test_the_examples_work_as_pasted(name, request, tmp_path):
     assert not result["errors"], "\n".join([name, *result["errors"]])
     if is_engine:
         assert result["requests"] and all(result["requests"]), "a query bypassed the node"
+
+
+def test_the_production_configuration_serves_from_two_nodes(run_page):
+    """Follows the page on two loopback addresses, with `TWO_NODES` in place of the package and systemd."""
+    text = page.read("docs/PRODUCTION.md").replace("10.0.1.", "127.0.1.")
+    text, count = re.subn(r"<!-- not run: needs both nodes.*", lambda _: TWO_NODES, text)
+    assert count == 1
+    errors = run_page(text=text + THROUGH_BOTH_NODES, variables={}, has_node=False)["errors"]
+    assert not errors, "\n".join(errors)
 
 
 def test_broken_examples_are_reported(run_page):
