@@ -165,6 +165,8 @@ fn draw_scenario(rng: &mut Rng) -> Scenario {
         is_standalone: nodes == 1,
         nodes_always_return: true,
         all_have_devices: rng.chance(1, 2),
+        // Only what is still cached can be stale or leak.
+        has_ample_memory: rng.chance(7, 8),
         warm_up: SETTLE_TIME,
         duration,
         burst_interval,
@@ -189,6 +191,10 @@ fn draw_users(rng: &mut Rng) -> Rc<[User]> {
 fn play(run: &mut Run, users: &Rc<[User]>) -> Result<(), String> {
     let scene = Rc::clone(&run.scene);
     run.pass(scene.scenario.warm_up)?;
+    if run.rng.chance(2, 3) {
+        scene.spawn(workload::warm_everything(Rc::clone(&scene)));
+        run.wait_until(FINISH_TIME_MAX, Run::check_clients_done)?;
+    }
     let end = scene.now().after(scene.scenario.duration);
     for _ in 0..scene.scenario.clients {
         let rng = Rng::from_seed(run.rng.next_u64());

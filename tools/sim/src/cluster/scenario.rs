@@ -12,7 +12,7 @@ use super::history::IMMUTABLE_GLOB;
 use super::timeline::SETTLE_TIME;
 use crate::client::CLIENT_MARK;
 use crate::node::NodeShape;
-use crate::scenario::{SmallDevice, pick};
+use crate::scenario::{SmallBudget, SmallDevice, pick};
 
 /// One seed in so many of [`Size::Mixed`] has more than five nodes.
 const LARGE_ONE_IN: u64 = 400;
@@ -32,6 +32,8 @@ pub(crate) struct Scenario {
     pub nodes_always_return: bool,
     /// Whether every node has a cache device, and not just one in four.
     pub all_have_devices: bool,
+    /// Whether the nodes' memory holds all objects, instead of being drawn.
+    pub has_ample_memory: bool,
     /// How far a node's wall clock is off at most.
     pub wall_offset_ms_max: u64,
     /// `cache.immutable_globs`.
@@ -87,6 +89,7 @@ impl Scenario {
             is_standalone: false,
             nodes_always_return: false,
             all_have_devices: false,
+            has_ample_memory: false,
             wall_offset_ms_max: 60_000,
             immutable_glob: IMMUTABLE_GLOB,
             client_mark: CLIENT_MARK,
@@ -134,6 +137,13 @@ impl Scenario {
         let drawn = crate::scenario::Scenario::draw(rng);
         let mut shape = NodeShape::of(&drawn, rng.next_u64());
         (shape.mutable_ttl, shape.hold) = (self.mutable_ttl, self.hold);
+        if self.has_ample_memory {
+            shape.budget = SmallBudget {
+                data_bytes: 512 << 10,
+                metadata_bytes: 256 << 10,
+                mapping_bytes: 64 << 10,
+            };
+        }
         if rng.chance(1, 4) || self.all_have_devices {
             // A cache device reads and writes whole pages.
             shape.geometry.data_sector_bytes = 4096;

@@ -22,6 +22,7 @@ use crate::history::VersionId;
 use crate::key::{BUCKET, KeyId, Nature};
 
 const STEPS_PER_BURST_MAX: u64 = 12;
+const READS_PER_STEP_MAX: u64 = 3;
 /// A write-once file is changed in only one of so many attempts, so that most stay cached until they are confirmed.
 const WRITE_ONCE_CHANGE_ONE_IN: u64 = 3;
 
@@ -46,6 +47,28 @@ pub(super) async fn client(scene: Rc<Scene>, users: Rc<[User]>, rng: Rng, end: M
     }
 }
 
+/// Has each node warm every object.
+pub(super) async fn warm_everything(scene: Rc<Scene>) {
+    let (nodes, keys) = (scene.running.borrow().clone(), scene.history.borrow().keys.len());
+    for node in nodes {
+        for key in 0..keys {
+            warm(&scene, &node, KeyId(key)).await;
+        }
+    }
+}
+
+/// Reads an object as the node's own work on tables does.
+async fn warm(scene: &Scene, node: &Process, key: KeyId) {
+    let key = scene.history.borrow().keys[key.0].name.clone();
+    scene.note(|| format!("{node} warms {key}"));
+    let (port, queue) = ReadPort::pair();
+    node.node.reactors[0].spawn(read::serve(Rc::clone(&node.node.shards[0]), queue));
+    let (bucket, range) = (BUCKET.to_owned(), RangeForm::Absent);
+    let request = ReadRequest { bucket, key, range, tail_start: None, gives_bytes: false };
+    // The object may be missing or denied.
+    let _ = port.read(request).await;
+}
+
 impl Worker {
     /// Perhaps changes something about a key, and then reads it.
     async fn step(&mut self) {
@@ -54,17 +77,18 @@ impl Worker {
         if self.client.rng.chance(1, self.client.scene.scenario.write_one_in) {
             self.write(&node, key).await;
         } else {
-            match self.client.rng.below(12) {
+            match self.client.rng.below(8) {
                 0 => self.change_rights(key),
                 1 => self.list(&node, key).await,
-                2 => self.warm(&node, key).await,
+                2 => warm(&self.client.scene, &node, key).await,
                 _ => {}
             }
         }
         // Never zero, so that the read begins strictly after the change.
         let pause_us = 1 + self.client.rng.below(self.client.scene.scenario.origin_delay_us_max);
         self.client.scene.reactor.sleep(Duration::from_micros(pause_us)).await;
-        if let Some(node) = self.client.draw_node() {
+        for _ in 0..=self.client.rng.below(READS_PER_STEP_MAX) {
+            let Some(node) = self.client.draw_node() else { return };
             self.read(&node, key).await;
         }
     }
@@ -99,18 +123,6 @@ impl Worker {
         let rule = Rule { identity, key, access, since: scene.now() };
         scene.note(|| format!("{rule:?}"));
         scene.history.borrow_mut().rights.rules.push(rule);
-    }
-
-    /// Reads an object as the node's own work on tables does.
-    async fn warm(&self, node: &Process, key: KeyId) {
-        let key = self.client.scene.history.borrow().keys[key.0].name.clone();
-        self.client.scene.note(|| format!("{node} warms {key}"));
-        let (port, queue) = ReadPort::pair();
-        node.node.reactors[0].spawn(read::serve(Rc::clone(&node.node.shards[0]), queue));
-        let (bucket, range) = (BUCKET.to_owned(), RangeForm::Absent);
-        let request = ReadRequest { bucket, key, range, tail_start: None, gives_bytes: false };
-        // The object may be missing or denied.
-        let _ = port.read(request).await;
     }
 
     /// Lists the bucket, or the top folder of a key.
