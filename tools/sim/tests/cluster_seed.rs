@@ -30,15 +30,6 @@ fn a_seed_with_default_settings_repeats() {
     }
 }
 
-/// In these seeds a client with its own key reads an SSE-KMS object: with checksums, during the HEAD that follows its
-/// upload, and after that HEAD.
-#[test]
-fn a_read_of_an_encrypted_object_ends_and_needs_the_kms_key() {
-    for seed in [76, 125, 1262, 2404] {
-        assert_eq!(defaults::run(seed, None, false).violations, Vec::<String>::new(), "{seed}");
-    }
-}
-
 /// The planted fault shows that the seed still reaches the case.
 #[cfg(any(debug_assertions, feature = "mutations"))]
 #[test]

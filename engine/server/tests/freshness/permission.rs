@@ -8,9 +8,9 @@ use nilas_shards::RingBody;
 use crate::client::Answer;
 use crate::identity::{ANNA, BERT, ask, item};
 use crate::node::{BUCKET, MANIFEST_LIST, TestNode, manifest_list};
-use crate::origin::{WritableOrigin, signer};
+use crate::origin::{Naming, WritableOrigin, signer};
 use crate::time::eventually;
-use crate::{default_node_before, on_both_bodies, target};
+use crate::{default_node_before, noise, on_both_bodies, target};
 
 on_both_bodies! {
     a_sole_restricted_credential_cannot_read_what_the_node_has_fetched
@@ -19,6 +19,8 @@ on_both_bodies! {
     the_nodes_own_clients_stay_warm_beside_other_identities
     an_object_remembers_a_hundred_identities
     an_identity_that_may_not_decrypt_gets_no_cached_bytes
+    an_uploader_that_may_not_decrypt_cannot_read_its_upload
+    the_checksums_of_an_encrypted_object_cost_at_most_one_further_request
 }
 
 const DENIED: (u16, &str) = (403, "AccessDenied");
@@ -135,14 +137,19 @@ fn an_object_remembers_a_hundred_identities(ring: RingBody) {
     }
 }
 
-/// S3 checks the right to use a KMS key for a GET, but not for a HEAD or a 304.
-fn an_identity_that_may_not_decrypt_gets_no_cached_bytes(ring: RingBody) {
-    let Setup { origin, node, .. } = &start(ring, &[ANNA, BERT], &[]);
+/// Encrypts all objects with a KMS key that Bert may not use to decrypt. S3 checks that right for a GET, but not for a
+/// HEAD or a 304.
+fn encrypt(origin: &WritableOrigin) {
     origin.add_header("x-amz-server-side-encryption", "aws:kms");
     origin.reject_if(|it| {
         let decrypts = it.method == "GET" && it.header("if-none-match").is_none();
         (signer(it) == "bert-there" && decrypts).then_some(DENIED)
     });
+}
+
+fn an_identity_that_may_not_decrypt_gets_no_cached_bytes(ring: RingBody) {
+    let Setup { origin, node, .. } = &start(ring, &[ANNA, BERT], &[]);
+    encrypt(origin);
     for key in KEYS {
         assert_eq!(get_as_node(node, key).text(), "bytes");
         assert_eq!(get(node, BERT, key).status, 403, "{key}");
@@ -161,5 +168,35 @@ fn an_identity_that_may_not_decrypt_gets_no_cached_bytes(ring: RingBody) {
         assert_eq!(methods, ["GET"], "{key}");
         let last = origin.asked().into_iter().rfind(|it| it.target == target(key));
         assert_eq!(last.expect("it was asked").header("range"), Some("bytes=0-0"), "{key}");
+    }
+}
+
+fn an_uploader_that_may_not_decrypt_cannot_read_its_upload(ring: RingBody) {
+    let flags = ["--cache.immutable_globs", "lake/t/**", "--cache.block_bytes", "1MiB"];
+    let Setup { origin, node, .. } = &start(ring, &[BERT], &flags);
+    origin.name_versions(Naming::Strong);
+    encrypt(origin);
+    // The small upload is buffered, and the large one is staged.
+    for (key, length) in [("t/data/small.parquet", 5000), ("t/data/large.parquet", 5 << 20)] {
+        assert_eq!(ask(&mut node.client(), BERT, "PUT", key, &noise(1, length)).status, 200);
+        eventually("the upload is looked up", || origin.requests("HEAD", &target(key)) > 0);
+        for _ in 0..2 {
+            assert_eq!(get(node, BERT, key).status, 403, "{key}");
+        }
+    }
+}
+
+fn the_checksums_of_an_encrypted_object_cost_at_most_one_further_request(ring: RingBody) {
+    let Setup { origin, node, .. } = &start(ring, &[ANNA], &[]);
+    encrypt(origin);
+    for key in KEYS {
+        assert_eq!(node.client().get(&target(key), &[("Range", "bytes=0-4")]).text(), "bytes");
+        let mut client = node.client();
+        let mut read = client.wording("GET", &target(key)).header("x-amz-checksum-mode", "ENABLED");
+        (read.access_key, read.secret) = (ANNA.to_owned(), "anna of the node".to_owned());
+        let methods = origin.methods_during(&target(key), || {
+            assert_eq!(client.send(&read, b"").text(), "bytes");
+        });
+        assert!(methods == ["GET"] || methods == ["GET", "HEAD"], "{key}: {methods:?}");
     }
 }
