@@ -21,8 +21,16 @@ fn is_special_write(name: &str) -> bool {
 
 /// Whether a storage class is known to be readable immediately. An archived object must be restored first.
 fn is_readable_immediately(storage_class: &[u8]) -> bool {
-    let classes = [&b"STANDARD"[..], b"REDUCED_REDUNDANCY", b"STANDARD_IA", b"ONEZONE_IA"];
-    classes.contains(&storage_class)
+    matches!(
+        storage_class,
+        b"STANDARD"
+            | b"REDUCED_REDUNDANCY"
+            | b"STANDARD_IA"
+            | b"ONEZONE_IA"
+            | b"INTELLIGENT_TIERING"
+            | b"GLACIER_IR"
+            | b"EXPRESS_ONEZONE"
+    )
 }
 
 /// Whether an encoding only frames the body. Some origins decode other encodings for readers that do not accept them.
@@ -42,10 +50,10 @@ mod tests {
 
     #[test]
     fn archive_classes_are_not_readable_immediately() {
-        assert!(is_readable_immediately(b"STANDARD") && is_readable_immediately(b"ONEZONE_IA"));
-        for class in
-            ["GLACIER", "DEEP_ARCHIVE", "GLACIER_IR", "INTELLIGENT_TIERING", "standard", ""]
-        {
+        for class in ["STANDARD", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER_IR"] {
+            assert!(is_readable_immediately(class.as_bytes()), "{class}");
+        }
+        for class in ["GLACIER", "DEEP_ARCHIVE", "standard", ""] {
             assert!(!is_readable_immediately(class.as_bytes()), "{class}");
         }
     }
