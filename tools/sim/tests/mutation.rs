@@ -96,9 +96,9 @@ fn each_check_of_never_worse_finds_its_planted_fault() {
 #[test]
 fn the_comparison_with_the_origin_finds_a_stale_read_and_both_leaks() {
     for (fault, first_seed, words) in [
-        (defaults::Fault::MutableTtl, 6, "it is stale"),
-        (defaults::Fault::ChecksByTable, 143, "has never allowed"),
-        (defaults::Fault::OneIdentityNeedsNoPermit, 39, "has never allowed"),
+        (defaults::Fault::MutableTtl, 2, "it is stale"),
+        (defaults::Fault::ChecksByTable, 20, "has never allowed"),
+        (defaults::Fault::OneIdentityNeedsNoPermit, 23, "has never allowed"),
     ] {
         let violations = |seed, planted| defaults::run(seed, planted, false).violations;
         let is_found = |seed| violations(seed, Some(fault)).iter().any(|it| it.contains(words));
