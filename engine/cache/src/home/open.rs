@@ -355,21 +355,18 @@ fn reply_to_waiters(shard: &Rc<Shard>, flight: &Flight, outcome: Outcome) {
     }
 }
 
-/// The first waiter gets the origin's response, while a failure to get one applies to all. The node's own reads cannot
-/// be relayed, so they all get the status, which shows whether to retry later.
+/// Only the waiter that started the flight gets the origin's response, because the object may have appeared before a
+/// later one arrived. A failure to get a response applies to all. The node's own reads cannot be relayed, so they all
+/// get the status, which shows whether to retry later.
 fn first_or_relay(outcome: &mut Option<Outcome>, is_own: bool) -> OpenAnswer {
-    match outcome {
-        Some(Outcome::Failed(error)) => OpenAnswer::Failed(error.clone()),
-        Some(Outcome::PassOn(OriginAnswer { status, .. }) | Outcome::Refused(status)) if is_own => {
-            OpenAnswer::PassOn(OriginAnswer::empty(*status, http::HeaderMap::new()))
-        }
-        Some(Outcome::PassOn(answer)) => {
-            let refused = Outcome::Refused(answer.status);
-            match outcome.replace(refused) {
-                Some(Outcome::PassOn(answer)) => OpenAnswer::PassOn(answer),
-                _ => OpenAnswer::Relay,
-            }
-        }
+    let status = match outcome {
+        Some(Outcome::Failed(error)) => return OpenAnswer::Failed(error.clone()),
+        Some(Outcome::PassOn(OriginAnswer { status, .. }) | Outcome::Refused(status)) => *status,
+        _ => return OpenAnswer::Relay,
+    };
+    match outcome.replace(Outcome::Refused(status)) {
+        _ if is_own => OpenAnswer::PassOn(OriginAnswer::empty(status, http::HeaderMap::new())),
+        Some(Outcome::PassOn(answer)) => OpenAnswer::PassOn(answer),
         _ => OpenAnswer::Relay,
     }
 }
@@ -614,4 +611,20 @@ async fn accept_response(shard: &Rc<Shard>, asking: Asking<'_>, proven: Proven) 
     }
     learn(shard, &mapping, asking, if range.is_empty() { Shown::Headers } else { Shown::Bytes });
     Outcome::Current(mapping, (!range.is_empty()).then_some(source))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_that_joined_a_flight_does_not_get_its_404() {
+        for is_started_by_node in [false, true] {
+            let missing = OriginAnswer::empty(404, http::HeaderMap::new());
+            let mut outcome = Some(Outcome::PassOn(missing));
+            let first = first_or_relay(&mut outcome, is_started_by_node);
+            assert!(matches!(first, OpenAnswer::PassOn(OriginAnswer { status: 404, .. })));
+            assert!(matches!(first_or_relay(&mut outcome, false), OpenAnswer::Relay));
+        }
+    }
 }
