@@ -14,6 +14,7 @@ pub mod maintenance;
 pub mod manifest;
 pub mod mapper;
 pub mod metadata;
+pub mod naming;
 pub mod puffin;
 pub mod residents;
 pub mod state;

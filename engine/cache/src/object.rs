@@ -11,5 +11,3 @@ pub(crate) mod naming;
 pub mod permits;
 pub mod purge_log;
 pub(crate) mod revocation;
-
-pub use naming::is_table_metadata;

@@ -18,10 +18,10 @@ mod metadata;
 use std::rc::Rc;
 
 use http::{HeaderMap, Method};
-use nilas_cache::object::is_table_metadata;
 use nilas_durable::Patience;
 use nilas_durable::document::document;
 use nilas_ec::partition::{Completion, Headers, Name, Reply};
+use nilas_iceberg::naming::is_table_metadata;
 use nilas_net::error::put_element;
 use nilas_net::operation::Operation;
 use nilas_net::{Code, S3Error, query};

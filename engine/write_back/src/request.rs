@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use nilas_cache::object::is_table_metadata;
 use nilas_cache::shard::Shard;
 use nilas_ec::partition::Headers;
+use nilas_iceberg::naming::is_table_metadata;
 use nilas_net::checksum::{Algorithm, Checksum};
 use nilas_net::head::{Parsed, parse_head};
 use nilas_net::operation::{Operation, classify};

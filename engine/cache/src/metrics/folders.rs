@@ -9,8 +9,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use nilas_iceberg::naming::is_table_metadata;
+
 use crate::object::identity::NameRef;
-use crate::object::naming::is_table_metadata;
 
 /// Rows on each shard.
 const ROWS_MAX: usize = 1024;

@@ -22,12 +22,12 @@ use std::time::Duration;
 
 use nilas_base::{Glob, HashMap, Monotonic};
 use nilas_iceberg::mapper::Mapper;
+use nilas_iceberg::naming::has_write_once_name;
 
 use crate::object::identity::NameRef;
 use crate::object::mapping::{Basis, Entry, Freshness};
 use crate::object::naming::{
-    METADATA_FOLDERS, NameClass, ancestors, has_write_once_name, likely_roots, name_class,
-    root_shown_by,
+    METADATA_FOLDERS, NameClass, ancestors, likely_roots, name_class, root_shown_by,
 };
 use crate::object::purge_log::PurgeScope;
 

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use futures_util::future::join;
 use futures_util::{StreamExt as _, stream};
-use nilas_cache::object::is_table_metadata;
 use nilas_ec::StreamId;
 use nilas_ec::partition::Name;
 use nilas_iceberg::fault::Fault;
 use nilas_iceberg::location::{Location, Scheme};
 use nilas_iceberg::manifest::{Manifest, ManifestFile, ManifestList};
 use nilas_iceberg::metadata::{Snapshot, TableMetadata};
+use nilas_iceberg::naming::is_table_metadata;
 use nilas_net::percent::{self, Plus};
 
 use super::read::{self, Content};
