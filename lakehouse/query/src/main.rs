@@ -1,6 +1,7 @@
 //! SQL on Iceberg tables, read and written through a Nilas node.
-//! Each module imports only from those listed after it: `server`, `relocate`; `http`, `flight`, `vectors`; `ingest`, `rows`;
-//! `sql`; `graph`; `search`; `write`; `scan`; `service`; `operators`; `lakehouse`; `memory`; `error`.
+//! Each module imports only from the layers after its own: `server`, `relocate`; `http`; `flight`, `vectors`; `rows`;
+//! `sql`; `graph`, `ingest`; `search`; `write`; `scan`; `service`; `operators`; `lakehouse`; `memory`, `text`; `error`,
+//! `type_names`. `cargo tidy` checks that.
 //! Free async functions are `pub(crate)`: the compiler generates the code of `pub` ones even if no test calls them.
 
 mod error;

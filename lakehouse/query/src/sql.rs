@@ -1,8 +1,9 @@
 //! Runs one SQL statement. DataFusion plans and executes queries; this module resolves their tables, refuses
 //! what DataFusion would ignore, and turns each write into one query whose rows go to `write`.
-//! A statement passes through `tokens`, `parse` and `rewrite` (text to syntax tree), `names`, `spelling` and
-//! `planner` (to a logical plan), then `decorrelate`, `conversions`, `duplicates`, `comparisons`,
-//! `overflow`, `frames`, `optimize` and `run` (to rows).
+//!
+//! `statements` parses the text, with the tokens of `syntax`. `rewrites` restates the syntax tree, `planning` turns it
+//! into a logical plan, and `passes` corrects, optimises and starts that plan. `builtins` has the added functions.
+//! Each module imports only from those after it: `statements`, `planning`, `rewrites`, `passes`, `builtins`, `syntax`.
 
 mod builtins;
 mod passes;
