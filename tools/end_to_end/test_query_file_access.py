@@ -7,7 +7,7 @@ import pytest
 
 from lakehouse import handmade, policy_bucket
 from lakehouse.client import until
-from lakehouse.handmade import place
+from lakehouse.handmade import FILE_ID, place
 from lakehouse.policy_bucket import Key
 from lakehouse.query import OWN_KEY, QueryProcess
 from lakehouse.recorder import Recorder
@@ -114,7 +114,8 @@ def test_a_denied_index_is_refused(query, lake, process, caller):
 @pytest.mark.parametrize("denied", ["footer", "manifest", "manifest list"])
 def test_other_cached_files_are_refused_and_the_rest_is_served(lake, process, caller, denied):
     table = lake.new_table()
-    own, other = table.data("own.parquet", [(1, "eu"), (2, "eu")]), table.data("other.parquet", [(7, "us")])
+    own = table.data(f"own-{FILE_ID}.parquet", [(1, "eu"), (2, "eu")])
+    other = table.data(f"other-{FILE_ID}.parquet", [(7, "us")])
     table.commit([own])
     earlier = table.current
     name = lake.publish(table.commit([other]), table.metadata)
@@ -132,8 +133,8 @@ def test_other_cached_files_are_refused_and_the_rest_is_served(lake, process, ca
 
 def test_a_denied_delete_file_is_refused_if_the_file_cache_is_on(lake, process, tmp_path):
     table = lake.new_table()
-    table.commit([table.data("rows.parquet", [(1, "k"), (2, "k")])])
-    deletes = table.equality_deletes("deletes.parquet", [2])
+    table.commit([table.data(f"rows-{FILE_ID}.parquet", [(1, "k"), (2, "k")])])
+    deletes = table.equality_deletes(f"deletes-{FILE_ID}.parquet", [2])
     statement = f"SELECT n FROM {lake.publish(table.commit([deletes]), table.metadata)} ORDER BY n"
     lake.deny(deletes.path)
     with lake.start(tmp_path, {"query.file_cache_bytes": "16MiB"}, node=process.node) as caching:
@@ -145,10 +146,10 @@ def test_a_denied_delete_file_is_refused_if_the_file_cache_is_on(lake, process, 
 @callers
 def test_a_cached_comparison_with_a_denied_file_is_refused(lake, process, caller):
     table = lake.new_table()
-    old = table.data("old.parquet", [(1, "k")])
+    old = table.data(f"old-{FILE_ID}.parquet", [(1, "k")])
     table.commit([old])
     since = table.current
-    table.commit([table.data("new.parquet", [(1, "k"), (2, "k")])], removed=[old], operation="overwrite")
+    table.commit([table.data(f"new-{FILE_ID}.parquet", [(1, "k"), (2, "k")])], removed=[old], operation="overwrite")
     path = f"/v1/tables/{lake.publish(table.metadata_location, table.metadata)}/delta?since={since}"
     lake.deny(old.path)
     assert [row[0] for row in process.request("GET", path).checked().json()["rows"]] == [2]

@@ -28,6 +28,7 @@ mod table;
 mod table_cache;
 mod transaction;
 mod undrop;
+mod versions;
 mod view;
 mod view_changes;
 
@@ -52,6 +53,7 @@ pub(crate) use schema_history::{avro_name, may_have_false_nulls, promote, schema
 pub(crate) use store::{is_missing_file, is_stale_read};
 pub(crate) use table::Table;
 pub(crate) use transaction::TableChange;
+pub(crate) use versions::FileVersion;
 pub(crate) use view::{DIALECT, SourceFields, ViewDefinition};
 
 use crate::caller::{Caller, Keys};

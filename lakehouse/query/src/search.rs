@@ -7,6 +7,7 @@ mod build;
 mod columns;
 mod deferred;
 mod definition;
+mod listing;
 mod nearest;
 mod selection;
 mod source;

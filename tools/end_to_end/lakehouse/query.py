@@ -149,7 +149,7 @@ class QueryProcess:
         if isinstance(body, dict | list):
             body, sent["Content-Type"] = json.dumps(body), "application/json"
         body = body.encode() if isinstance(body, str) else body
-        return _exchange(self.port, method, path, body, {**sent, **(headers or {})}, self.response_seconds_max)
+        return exchange(self.port, method, path, body, {**sent, **(headers or {})}, self.response_seconds_max)
 
     def result(
         self,
@@ -259,7 +259,7 @@ class CatalogRelay(HttpService):
 
     def _forward(self, request: Request) -> Reply:
         target = f"{self._path}{urllib.parse.quote(request.path)}?{urllib.parse.urlencode(request.query)}".removesuffix("?")
-        response = _exchange(self._port, request.method, target, request.body, request.headers)
+        response = exchange(self._port, request.method, target, request.body, request.headers)
         headers = {name: value for name, value in response.headers.items() if name in ("content-type", "etag")}
         return response.status, headers, response.body
 
@@ -269,7 +269,8 @@ def is_commit(request: Request) -> bool:
     return request.method == "POST" and "/tables/" in request.path
 
 
-def _exchange(port: int, method: str, target: str, body: Any, headers: Settings, seconds: int = RESPONSE_SECONDS_MAX) -> Response:
+def exchange(port: int, method: str, target: str, body: Any, headers: Settings, seconds: int = RESPONSE_SECONDS_MAX) -> Response:
+    """Sends one request to a local port."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=seconds)
     try:
         connection.request(method, target, body, dict(headers))

@@ -1,6 +1,7 @@
 """Hand-made tables in a scripted catalog, for tests of what `nilas-query` caches and whom it lets in."""
 
 import secrets
+import uuid
 from typing import Any
 
 from . import handmade
@@ -33,7 +34,7 @@ class TableCatalog(ScriptedCatalog):
         return table
 
     def append(self, name: str, table: handmade.Table, *values: int) -> handmade.File:
-        file: handmade.File = table.data(f"{secrets.token_hex(6)}.parquet", [(value, "k") for value in values])
+        file: handmade.File = table.data(f"{uuid.uuid4()}.parquet", [(value, "k") for value in values])
         self.commit(name, table, file)
         return file
 

@@ -1,4 +1,4 @@
-//! The caches of immutable files: parsed metadata, Parquet footers and raw bytes. Entries are weighed by heap size
+//! The caches of files: parsed metadata, Parquet footers and raw bytes. Entries are weighed by heap size
 //! and shared among the callers who have loaded the same table. Concurrent misses share one load.
 
 use std::any::Any;
@@ -12,9 +12,9 @@ use moka::notification::RemovalCause;
 use nilas_config::Config;
 use tokio::task::JoinError;
 
-use super::TableName;
 use super::column_cache::ColumnCache;
 use super::derived::DerivedCache;
+use super::{FileVersion, TableName};
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// How long the `file` cache keeps an entry.
@@ -78,6 +78,7 @@ pub(super) struct FileKey {
     /// The table's; nil for its metadata.
     pub(super) uuid: uuid::Uuid,
     pub(super) location: String,
+    pub(super) version: FileVersion,
     pub(super) content: Content,
 }
 
@@ -276,6 +277,7 @@ mod tests {
             table: Arc::new(table),
             uuid: uuid::Uuid::nil(),
             location: location.into(),
+            version: FileVersion::WriteOnce,
             content,
         }
     }

@@ -87,7 +87,8 @@ impl DerivedCache {
 
 impl Table {
     /// The `T` that is cached for this table under `key`, or else the value of `load`, which also returns its heap
-    /// size. The caller must check with [`Table::authorise`] every file that the value is derived from.
+    /// size. For every file that the value is derived from, the caller must call [`Table::authorise`], and put
+    /// [`Table::version`] into the key.
     pub(crate) async fn cached<T: Any + Send + Sync>(
         &self,
         key: impl Hash,
@@ -107,6 +108,11 @@ impl Table {
     pub(crate) async fn find_cached<T: Any + Send + Sync>(&self, key: impl Hash) -> Option<Arc<T>> {
         let key = self.derived_key::<T>(key);
         self.derived_cache().find(&key).await.map(downcast)
+    }
+
+    pub(crate) async fn forget_cached<T: Any>(&self, key: impl Hash) {
+        let key = self.derived_key::<T>(key);
+        self.derived_cache().entries.invalidate(&key).await;
     }
 
     /// A writer chooses its table's UUID freely, so the name keeps it from reaching the entries of other tables.

@@ -13,9 +13,9 @@ use iceberg::spec::{FormatVersion, SnapshotReference, TableMetadata, TableMetada
 use serde_json::Value;
 
 use self::incremental::Members;
-use super::TableName;
 use super::cache::{Content, FileCache, FileKey};
 use super::schema_history::FieldTypes;
+use super::{FileVersion, TableName};
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// Parsed metadata is a few times larger than its JSON, which it keeps, mostly because each schema has five lookup tables.
@@ -39,6 +39,8 @@ pub(super) fn key(name: &TableName, location: &str, json: &[u8]) -> FileKey {
         table: Arc::new(name.clone()),
         uuid: uuid::Uuid::nil(),
         location: location.to_owned(),
+        // The digest identifies the bytes.
+        version: FileVersion::WriteOnce,
         content: Content::Metadata { digest: HASHER.hash_one(json) },
     }
 }

@@ -13,6 +13,7 @@ use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 use nilas_base::{HashMap, Monotonic};
 use nilas_catalog_client::Locations;
 use nilas_http::Transport;
+use nilas_iceberg::naming::has_write_once_name;
 use nilas_origin::SigningKey;
 use nilas_service::access::Mode;
 use object_store::aws::AmazonS3;
@@ -25,17 +26,17 @@ use object_store::{
 
 use super::create_only::CreateOnly;
 use super::permits::{Holder, Permits, Subject};
+use super::versions::{ConfirmedVersions, FileVersion};
 use crate::caller::NodeKey;
 use crate::error::{ErrorKind, QueryError, Result};
 
 const DELETES_IN_FLIGHT_MAX: usize = 16;
 /// Reads of one byte, each of which may wait for the origin.
-const CHECKS_IN_FLIGHT_MAX: usize = 32;
+pub(super) const CHECKS_IN_FLIGHT_MAX: usize = 32;
 /// Ends the message for a missing file, which stays recognisable when other errors quote it.
 const MISSING_FILE: &str =
     "does not exist; if its snapshot has just expired, run the statement again";
-const OVERWRITTEN_FILE: &str =
-    "was overwritten after its columns were cached; run the statement again";
+const OVERWRITTEN_FILE: &str = "was overwritten while it was in use; run the statement again";
 
 /// The node that serves the files.
 pub(super) struct Node {
@@ -55,13 +56,14 @@ pub(super) struct StorageKey {
     pub(super) holder: Holder,
 }
 
-/// Clones share their clients.
+/// Made for each load of a table. Clones share their clients and versions.
 #[derive(Clone)]
 pub(super) struct TableStore {
     node: Arc<Node>,
     /// The first that covers a path is used.
     keys: Arc<[StorageKey]>,
     clients: Arc<Mutex<Clients>>,
+    versions: Arc<ConfirmedVersions>,
     is_create_only: bool,
 }
 
@@ -70,7 +72,13 @@ type Clients = HashMap<(usize, String), AmazonS3>;
 
 impl TableStore {
     pub(super) fn new(node: Arc<Node>, keys: Vec<StorageKey>) -> TableStore {
-        TableStore { node, keys: keys.into(), clients: Arc::default(), is_create_only: false }
+        TableStore {
+            node,
+            keys: keys.into(),
+            clients: Arc::default(),
+            versions: Arc::default(),
+            is_create_only: false,
+        }
     }
 
     /// The same store, whose multipart uploads replace no object.
@@ -131,6 +139,22 @@ impl TableStore {
         }
         permits.record(holder, Subject::Files(set), end);
         Ok(())
+    }
+
+    /// The version of a file for this load of the table. Unless the file is write-once, the first call asks the node.
+    pub(super) async fn version(&self, path: &Path) -> Result<FileVersion> {
+        if has_write_once_name(path.as_ref()) {
+            return Ok(FileVersion::WriteOnce);
+        }
+        if let Some(version) = self.versions.find(path) {
+            return Ok(version);
+        }
+        // Unlike a HEAD, this also gives a permit, and its errors have a code.
+        let response = self.get_opts(path, GetOptions::new().with_range(Some(0..1_u64))).await?;
+        let version = FileVersion::of(&response.meta);
+        // An unread body would close the connection.
+        response.bytes().boxed().await?;
+        Ok(self.versions.record(path, version))
     }
 
     fn holder(&self, path: &Path) -> Result<&Holder> {
@@ -363,6 +387,9 @@ impl ObjectStore for TableStore {
         let mut result = result.map_err(|error| self.explain(path, error))?;
         if let Some(end) = permit_end {
             permits.record_read(holder, path.as_ref(), end);
+        }
+        if self.versions.find(path).is_some_and(|it| it != FileVersion::of(&result.meta)) {
+            return Err(wrap(overwritten(path)));
         }
         result.meta.location = path.clone();
         Ok(result)

@@ -1,5 +1,6 @@
 //! A table as one caller loaded it: its metadata, and its files through the caches.
-//! Each method checks the caller's scope before it looks into a cache, and its permit before it returns what it found.
+//! Each method checks the caller's scope and the file's version before it looks into a cache, and the caller's permit
+//! before it returns what it found.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +10,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use datafusion::parquet::file::metadata::ParquetMetaData;
-use futures::FutureExt;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use iceberg::spec::{
     FormatVersion, Manifest, ManifestEntry, ManifestFile, Snapshot, SnapshotReference,
     TableMetadataRef,
@@ -28,8 +30,8 @@ use super::manifest::ManifestList;
 use super::metadata::ParsedMetadata;
 use super::ownership::Ownership;
 use super::schema_history::FieldTypes;
-use super::store::{TableStore, overwritten};
-use super::{TableName, footer, manifest, metadata};
+use super::store::{CHECKS_IN_FLIGHT_MAX, TableStore, overwritten};
+use super::{FileVersion, TableName, footer, manifest, metadata};
 use crate::error::{QueryError, Result};
 
 /// The largest entry of the `file` cache.
@@ -145,6 +147,20 @@ impl Table {
         self.files.store.authorise_all(&set, locations).boxed().await
     }
 
+    /// The version of a file that this query reads. It makes a request only once, and none for a write-once file.
+    pub(crate) async fn version(&self, location: &str) -> Result<FileVersion> {
+        self.files.store.version(&self.path(location)?).await
+    }
+
+    /// The same for several files, in their order.
+    pub(crate) fn versions<'a>(
+        &'a self,
+        locations: &'a [String],
+    ) -> BoxStream<'a, Result<FileVersion>> {
+        let version = move |index: usize| self.version(&locations[index]);
+        stream::iter(0..locations.len()).map(version).buffered(CHECKS_IN_FLIGHT_MAX).boxed()
+    }
+
     /// The path of a file with rows or their bounds, if the caller may read it through this table.
     async fn own_path(&self, location: &str) -> Result<Path> {
         let path = self.files.store.permitted_path(location)?;
@@ -164,7 +180,7 @@ impl Table {
 
     /// A data file's name in the column cache, unless that is off. `etag` comes from [`Table::tagged_footer`], which
     /// has checked that the caller may read the file.
-    pub(crate) fn file_identity(
+    pub(crate) async fn file_identity(
         &self,
         entry: &ManifestEntry,
         etag: &str,
@@ -174,7 +190,7 @@ impl Table {
         }
         let path = self.files.store.permitted_path(entry.file_path())?;
         Ok(Some(Arc::new(FileIdentity {
-            footer: self.files.footer_key(&path, entry),
+            footer: self.files.footer_key(&path, entry).await?,
             etag: etag.to_owned(),
         })))
     }
@@ -201,7 +217,8 @@ impl Table {
             let (files, path, snapshot) = (self.files.clone(), path.clone(), snapshot.clone());
             async move { ManifestList::parse(&files.read(&path, None).await?, &snapshot) }
         };
-        let found = self.files.caches.manifests.get(self.files.key(&path, content), load).await?;
+        let key = self.files.key(&path, content).await?;
+        let found = self.files.caches.manifests.get(key, load).await?;
         self.files.store.authorise(&path).await?;
         Ok(found)
     }
@@ -230,7 +247,8 @@ impl Table {
             };
             async move { manifest::parse(&files.read(&path, None).await?, &file, &table) }
         };
-        let found = self.files.caches.manifests.get(self.files.key(&path, content), load).await?;
+        let key = self.files.key(&path, content).await?;
+        let found = self.files.caches.manifests.get(key, load).await?;
         self.files.store.authorise(&path).await?;
         Ok(found)
     }
@@ -259,7 +277,7 @@ impl Table {
     /// The same through the `footer` cache, with the file's ETag.
     pub(crate) async fn tagged_footer(&self, entry: &ManifestEntry) -> Result<Arc<Footer>> {
         let path = self.own_path(entry.file_path()).await?;
-        let (key, size) = (self.files.footer_key(&path, entry), entry.file_size_in_bytes());
+        let (key, size) = (self.files.footer_key(&path, entry).await?, entry.file_size_in_bytes());
         let load = || footer::load(self.files.store.clone(), path.clone(), size);
         let footer = self.files.caches.footers.get(key, load).await?;
         self.files.store.authorise(&path).await?;
@@ -277,8 +295,9 @@ impl Table {
 
     /// Drops the footer of a file that was overwritten. The next one has another ETag, and so finds no old columns.
     pub(crate) async fn forget_footer(&self, path: &Path, entry: &ManifestEntry) {
-        let key = self.files.footer_key(path, entry);
-        self.files.caches.footers.remove(&key).await;
+        if let Ok(key) = self.files.footer_key(path, entry).await {
+            self.files.caches.footers.remove(&key).await;
+        }
     }
 
     /// The error of a scan that has used cached columns of an overwritten file. All the table's columns are dropped,
@@ -296,7 +315,14 @@ impl Table {
         locations: &[String],
         compare: impl Future<Output = Result<Vec<RoaringTreemap>>>,
     ) -> Result<Arc<Vec<RoaringTreemap>>> {
-        let key = self.files.key(&Path::default(), Content::Comparison { digest });
+        let versions: Vec<FileVersion> = self.versions(locations).try_collect().await?;
+        let key = FileKey {
+            table: Arc::clone(&self.files.name),
+            uuid: self.files.uuid,
+            location: String::new(),
+            version: FileVersion::Tagged(super::digest(versions)),
+            content: Content::Comparison { digest },
+        };
         if let Some(found) = self.files.caches.manifests.find(&key).await {
             self.authorise_all(digest, locations).await?;
             return Ok(found);
@@ -314,18 +340,20 @@ fn added_by(entry: &ManifestEntry) -> AddedBy {
 }
 
 impl TableFiles {
-    fn footer_key(&self, path: &Path, entry: &ManifestEntry) -> FileKey {
+    async fn footer_key(&self, path: &Path, entry: &ManifestEntry) -> Result<FileKey> {
         let length = entry.file_size_in_bytes();
-        self.key(path, Content::Footer { length, added_by: added_by(entry) })
+        self.key(path, Content::Footer { length, added_by: added_by(entry) }).await
     }
 
-    fn key(&self, path: &Path, content: Content) -> FileKey {
-        FileKey {
+    async fn key(&self, path: &Path, content: Content) -> Result<FileKey> {
+        let version = self.store.version(path).await?;
+        Ok(FileKey {
             table: Arc::clone(&self.name),
             uuid: self.uuid,
             location: path.to_string(),
+            version,
             content,
-        }
+        })
     }
 
     async fn read(&self, path: &Path, range: Option<Range<u64>>) -> Result<Bytes> {
@@ -342,7 +370,7 @@ impl TableFiles {
         if !cache.is_enabled() {
             return self.store.read(path, range).await;
         }
-        let key = self.key(path, Content::Raw { range: range.clone(), added_by });
+        let key = self.key(path, Content::Raw { range: range.clone(), added_by }).await?;
         let load = || {
             let (store, path, range) = (self.store.clone(), path.clone(), range.clone());
             async move { store.read(&path, range).await.map(|bytes| (bytes.clone(), bytes.len())) }

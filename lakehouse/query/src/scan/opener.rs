@@ -99,6 +99,7 @@ impl Opener {
         let (reader, etag) = self.reader(&file, &part).await?;
         let footer = reader.footer.clone();
         let deletes = file.deletes.load(&file.data).await?;
+        let identity = storage.table.file_identity(entry, &etag).await?;
         let mapping = storage.mapping(&file.data, &footer)?;
         let layout = self.layout(&file, &deletes, &mapping)?;
         let options = ArrowReaderOptions::new().with_schema(mapping.schema.clone());
@@ -108,10 +109,7 @@ impl Opener {
             roots: layout.roots,
             has_positions: layout.has_positions,
             batch_rows: self.source.batch_size.clamp(1, PACKED_ROWS_MAX),
-            cached_as: storage
-                .table
-                .file_identity(entry, &etag)?
-                .filter(|_| self.source.uses_cache),
+            cached_as: identity.filter(|_| self.source.uses_cache),
             is_divided: false,
         };
         let mut groups = 0..columns.metadata.metadata().num_row_groups();

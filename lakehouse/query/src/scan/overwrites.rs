@@ -1,5 +1,5 @@
-//! Keeps a scan from combining cached columns with other contents of the same file. Iceberg forbids overwriting a data
-//! file, but no store prevents it. So the ETags of the footer and of every response are compared.
+//! Keeps a scan from combining cached columns with other contents of the same file. A file with a generated ID counts
+//! as write-once, but no store enforces that. So the ETags of the footer and of every response are compared.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

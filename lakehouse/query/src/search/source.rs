@@ -1,47 +1,23 @@
 //! One snapshot of a table, as one caller may read it. What is derived from it is cached for all callers, so
 //! opening it checks the caller's access to every file of the snapshot.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use datafusion::execution::SessionState;
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::{StreamExt, TryStreamExt, stream};
-use iceberg::spec::Snapshot;
 use tokio::sync::SemaphorePermit;
 
+use super::listing::{FileKey, Listing};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, NameDefaults, Table, TableName, digest};
-use crate::scan::{
-    FileRows, FileTask, LiveFile, NAME_MAPPING_PROPERTY, TableScan, Version, plan_files,
-};
+use crate::scan::{FileRows, FileTask, NAME_MAPPING_PROPERTY, TableScan, Version};
 use crate::service::{Query, limit_batches};
 
 /// Rows that are decoded at a time. With 4,096 dimensions, their vectors take 16 MiB.
 const BATCH_ROWS_MAX: usize = 1024;
 /// Files that one search reads at a time.
 pub(super) const FILES_IN_FLIGHT_MAX: usize = 4;
-/// An estimate for a manifest entry, which a cached listing keeps in memory.
-const ENTRY_BYTES: usize = 1024;
-
-/// Identifies a data file in cache keys.
-#[derive(Clone, Copy)]
-pub(super) struct FileKey {
-    /// All of its rows.
-    pub content: [u8; 32],
-    /// Its rows without the deleted ones.
-    pub live: [u8; 32],
-}
-
-/// The files of a snapshot.
-#[derive(Default)]
-struct Listing {
-    tasks: Vec<FileTask>,
-    keys: Vec<FileKey>,
-    /// Of the manifest list, and of every manifest, data file and delete file.
-    locations: Vec<String>,
-    rows: u64,
-}
 
 /// A snapshot that the query's caller may read.
 pub(crate) struct Source {
@@ -88,12 +64,7 @@ impl Source {
         let table = scan.table();
         let listing = match scan.snapshot() {
             None => Arc::default(),
-            Some(snapshot) => {
-                table.permit(snapshot.manifest_list())?;
-                let listing = table.cached(snapshot_key(snapshot), list(table, snapshot)).await?;
-                table.authorise_all(snapshot_key(snapshot), &listing.locations).await?;
-                listing
-            }
+            Some(snapshot) => Listing::open(table, snapshot).await?,
         };
         let name_mapping = table.metadata.properties().get(NAME_MAPPING_PROPERTY);
         let schema_key = digest((scan.iceberg_schema().schema_id(), name_mapping));
@@ -116,9 +87,9 @@ impl Source {
         self.listing.rows
     }
 
-    /// Identifies the snapshot and its schema in cache keys.
+    /// Identifies the snapshot, the versions of its files and its schema in cache keys.
     pub(crate) fn key(&self) -> [u8; 32] {
-        digest((self.schema_key, self.scan.snapshot().map(|snapshot| snapshot_key(snapshot))))
+        digest((self.schema_key, self.listing.key))
     }
 
     /// Waits until `bytes` may be loaded into the cache. Hold the permit until they are no longer in use.
@@ -152,7 +123,7 @@ impl Source {
         stream::iter(0..count).map(load).buffered(FILES_IN_FLIGHT_MAX).try_collect().await
     }
 
-    pub(super) fn file_key(&self, file: usize) -> &FileKey {
+    pub(crate) fn file_key(&self, file: usize) -> &FileKey {
         &self.listing.keys[file]
     }
 
@@ -182,45 +153,4 @@ impl Source {
             session
         })
     }
-}
-
-fn snapshot_key(snapshot: &Snapshot) -> (i64, i64, &str) {
-    (snapshot.snapshot_id(), snapshot.timestamp_ms(), snapshot.manifest_list())
-}
-
-async fn list(table: &Table, snapshot: &Snapshot) -> Result<(Listing, usize)> {
-    /// The snapshot that added a file tells it from an earlier file of the same path.
-    fn identity(file: &LiveFile) -> (&str, Option<i64>, u64, u64, Option<i64>) {
-        let (added_by, file) = (file.entry.snapshot_id(), file.entry.data_file());
-        (
-            file.file_path(),
-            added_by,
-            file.file_size_in_bytes(),
-            file.record_count(),
-            file.content_offset(),
-        )
-    }
-    let mut listing = Listing::default();
-    let manifests = table.manifest_list(snapshot).await?;
-    let mut locations = BTreeSet::from([snapshot.manifest_list().to_owned()]);
-    locations.extend(manifests.entries().iter().map(|file| file.manifest_path.clone()));
-    let tasks = plan_files(table, snapshot, &[]).await?;
-    let mut references = 0;
-    for task in &tasks {
-        let (location, rows) = (task.data.entry.file_path(), task.data.entry.record_count());
-        if rows >= u32::MAX.into() {
-            let message = format!("{location} has too many rows to be searched; split it");
-            return Err(ErrorKind::Unsupported.error(message));
-        }
-        let content = digest(identity(&task.data));
-        let live = digest((content, task.deletes.iter().map(identity).collect::<Vec<_>>()));
-        listing.keys.push(FileKey { content, live });
-        listing.rows += rows;
-        references += task.deletes.len();
-        let files = task.deletes.iter().chain([&task.data]);
-        locations.extend(files.map(|file| file.entry.file_path().to_owned()));
-    }
-    listing.locations = locations.into_iter().collect();
-    let bytes = listing.locations.len() * ENTRY_BYTES + references * size_of::<LiveFile>();
-    Ok((Listing { tasks, ..listing }, bytes))
 }

@@ -47,7 +47,12 @@ pub(super) async fn find(
         if !holds_index(location) || table.permit(location).is_err() {
             continue;
         }
-        let key = (location, file.file_size_in_bytes);
+        let version = match table.version(location).await {
+            // The file has been deleted.
+            Err(error) if error.kind == ErrorKind::Internal => continue,
+            result => result?,
+        };
+        let key = (location, file.file_size_in_bytes, version);
         let entries = table.cached(key, or_absent(source, file, read_footer(source, file))).await?;
         let mut entries = entries.iter().flatten();
         let Some(entry) = entries.find(|entry| entry.indexed_field() == Some(field_id)) else {

@@ -27,10 +27,8 @@ pub(crate) fn digest(key: &str) -> [u8; 16] {
 pub(crate) async fn find(source: &Source, keys: &[&str]) -> Result<Vec<(usize, Row)>> {
     let digests: Vec<[u8; 16]> = keys.iter().map(|key| digest(key)).collect();
     let mut found = Vec::new();
-    for (file, task) in source.files().iter().enumerate() {
-        let entry = &task.data.entry;
-        let identity =
-            (source.schema_key, entry.file_path(), entry.snapshot_id(), entry.file_size_in_bytes());
+    for file in 0..source.files().len() {
+        let identity = (source.schema_key, source.file_key(file).content);
         let stored = source.table().cached(identity, Box::pin(load(source, file))).await?;
         let mut matches = Vec::new();
         for (key, wanted) in digests.iter().enumerate() {

@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use super::*;
+use crate::lakehouse::FileVersion;
 use crate::lakehouse::cache::Content;
 
 const CHUNK_BYTES: usize = 1000;
@@ -15,7 +16,13 @@ fn cache(half_life: Duration) -> Arc<ColumnCache> {
 fn key(group: usize) -> ChunkKey {
     let table = Arc::new(TableName { catalog: "c".into(), namespace: vec![], table: "t".into() });
     let content = Content::Footer { length: 1, added_by: (None, None) };
-    let footer = FileKey { table, uuid: uuid::Uuid::nil(), location: String::new(), content };
+    let footer = FileKey {
+        table,
+        uuid: uuid::Uuid::nil(),
+        location: String::new(),
+        version: FileVersion::WriteOnce,
+        content,
+    };
     let file = Arc::new(FileIdentity { footer, etag: String::new() });
     ChunkKey { file, group, column: 0, batch_rows: 1 }
 }

@@ -116,6 +116,7 @@ pub(crate) async fn find(
             let records = read(table, file, start, end).await?;
             Ok::<_, QueryError>((records, (end - start) * RECORD_BYTES))
         };
+        // The key needs no version, since `Draft::add_file` names the file by a random UUID.
         let records = table.cached((file, start, end), load).await?;
         table.authorise(file).await?;
         match records.binary_search_by_key(&hash, |it| it.hash) {
