@@ -4,11 +4,13 @@
 //! Manifests are compared by path first. An unchanged manifest is only checked for files that were
 //! added or removed in another manifest.
 //!
+//! - `added` finds the new files of `main`.
 //! - `commit` compares one snapshot with its parent.
 //! - `gap` infers commits that were never seen.
 //! - `lineage` finds how `main` moved.
 //! - `reuse` finds paths that were rewritten.
 
+mod added;
 mod commit;
 mod gap;
 mod lineage;
@@ -28,6 +30,7 @@ use crate::manifest::{File, FileKey, Manifest};
 use crate::metadata::{Reference, TableMetadata};
 use crate::state::TableState;
 
+pub use added::{added_since, added_to_main, current_among};
 pub use commit::Commit;
 pub(crate) use commit::commits;
 pub use gap::commits_across_gaps;

@@ -5,10 +5,14 @@
 //! limit, the coldest partitions are evicted first. The caller passes in the time.
 //!
 //! - `tally` converts reads to heat.
-//! - `transition` applies commits.
+//! - `inheritance` gives new files their heat, and `demand` finds their hot bytes.
+//! - `transition` moves heat to new partitions and tables.
 //! - `checkpoint` saves and restores the ledger.
 
 pub mod checkpoint;
+mod demand;
+mod inheritance;
+mod partition;
 mod tally;
 #[cfg(test)]
 mod tests;
@@ -20,6 +24,9 @@ use std::time::Duration;
 
 use nilas_base::UnixMillis;
 
+pub use demand::Demand;
+pub use inheritance::{Heir, NewPartitions, TableDemand};
+pub use partition::{Sizes, data_bytes};
 pub use tally::{Counted, Tally};
 
 /// The field id of bytes whose column is not known: ORC, Avro, Parquet without a readable footer or without ids.
@@ -213,6 +220,24 @@ impl Ledger {
             .collect();
         all.sort_unstable_by(|a, b| b.1.bytes.total_cmp(&a.1.bytes).then(a.0.cmp(b.0)));
         all.into_iter().take(count_max).map(|(name, heat)| (name.clone(), heat)).collect()
+    }
+
+    pub fn has_table(&self, table: &str) -> bool {
+        self.tables.contains_key(table)
+    }
+
+    /// The time of the latest read of any table.
+    pub fn last_read(&self) -> Option<UnixMillis> {
+        self.tables.values().flat_map(BTreeMap::values).map(|entry| entry.at).max()
+    }
+
+    pub fn remove_table(&mut self, table: &str) {
+        let Some(partitions) = self.tables.remove(table) else { return };
+        self.usage.memory_bytes -= TABLE_BYTES + table.len();
+        for (name, entry) in partitions {
+            self.usage.memory_bytes -= entry.charge(&name);
+            self.usage.keys -= entry.heat.fields.len();
+        }
     }
 
     /// Removes and returns a share (0 to 1) of a partition's heat.

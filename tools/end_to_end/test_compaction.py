@@ -40,8 +40,8 @@ def table(seaweed, origin):
     catalog.drop_table(f"{tables.NAMESPACE}.{name}")
 
 
-@pytest.mark.sample("*-compactions-io_uring")
-@pytest.mark.parametrize("prefetch, ring", [("compactions", "io_uring"), ("compactions", "epoll"), ("off", "io_uring")])
+@pytest.mark.sample("*-on-io_uring")
+@pytest.mark.parametrize("prefetch, ring", [("on", "io_uring"), ("on", "epoll"), ("off", "io_uring")])
 @pytest.mark.parametrize("rewrite", [by_iceberg_compaction, pytest.param(by_spark, marks=spark.opt_in)])
 def test_the_first_wave_after_a_compaction_hits_with_prefetch_and_misses_without(
     rewrite, prefetch, ring, table, seaweed, origin, start_behind, proxy, tmp_path, request

@@ -69,6 +69,7 @@ CHANGED_DEFAULTS = {
     "cache.mutable_ttl": ("5s", "0s"),
     "cache.table_checks": ("vended", "none"),
     "catalog.proxy_ttl": ("5s", "0s"),
+    "heat.prefetch": ("compactions", "on"),
     "query.table_ttl": ("30s", "0s"),
 }
 

@@ -177,7 +177,7 @@ def test_a_reader_that_hangs_up_heats_only_its_columns(is_cached, lake):
 
 
 def test_a_prefetch_outlasts_an_outage_and_brings_what_it_has_room_for(lake, proxy):
-    old, new = lake.commit(lake.file(4 * MIB)), lake.file(20 * MIB)
+    old, new = lake.commit(lake.file(8 * MIB)), lake.file(20 * MIB)
     node = lake.start(cache__data_bytes="32MiB")
     lake.read(old)
     proxy.play({"fault": "reset", "prefix": target(place(new.path)[1])})
@@ -197,7 +197,7 @@ def test_neither_delete_files_of_cold_partitions_nor_absurd_sizes_are_fetched(la
     deletes = dataclasses.replace(lake.file(), content=POSITION_DELETES)
     lake.table.commit([lake.file(), *absurd], [deletes], removed=[old], operation="replace")
     lake.tell()
-    assert [job["origin_bytes"] for job in wait_for_jobs(node)] == [0] and lake.heat()["files_left_out"] == 3
+    assert sum(job["origin_bytes"] for job in wait_for_jobs(node)) == 0 and lake.heat()["files_left_out"] == 3
 
 
 def test_heat_decays_and_what_has_cooled_is_not_prefetched(lake):
@@ -267,14 +267,14 @@ def test_heat_outlives_a_stop_and_a_crash_and_a_damaged_checkpoint_stops_nothing
 @pytest.mark.parametrize(
     "prefetch, operation, form, is_fetched",
     [
-        ("compactions", "replace", "ORC", True),
-        ("compactions", "replace", "AVRO", True),
-        ("compactions", "append", "ORC", False),
-        ("compactions-and-appends", "append", "ORC", True),
-        ("compactions-and-appends", "overwrite", "ORC", False),
+        ("on", "replace", "ORC", True),
+        ("on", "append", "AVRO", True),
+        ("off", "replace", "ORC", False),
+        ("compactions", "append", "ORC", True),
+        ("compactions-and-appends", "overwrite", "ORC", True),
     ],
 )
-def test_whole_files_of_hot_partitions_are_fetched_after_the_commits_that_are_named(
+def test_whole_files_of_hot_partitions_are_fetched_after_any_commit(
     prefetch, operation, form, is_fetched, lake
 ):
     old, new = ([lake.file(partition=each, form=form) for each in ("hot", "cold")] for _ in range(2))
@@ -304,7 +304,7 @@ def test_heat_follows_rows_into_another_partition_spec_and_columns_to_another_pl
 
 def test_prefetch_and_warming_together_never_run_ahead_of_the_budget(lake, proxy):
     rate = 4 * MIB
-    old, new, cold = lake.file(), lake.file(6 * MIB), lake.file(4 * MIB, "cold")
+    old, new, cold = lake.file(3 * MIB), lake.file(6 * MIB), lake.file(4 * MIB, "cold")
     lake.commit(old, cold)
     node = lake.start(tables__bytes_per_second="4MiB")
     mark = proxy.mark()
@@ -322,7 +322,7 @@ def test_prefetch_and_warming_together_never_run_ahead_of_the_budget(lake, proxy
 
 
 def test_prefetch_gives_way_while_clients_wait_and_still_goes_on(lake, proxy):
-    old, new = lake.commit(lake.file()), lake.file(12 * MIB)
+    old, new = lake.commit(lake.file(5 * MIB)), lake.file(12 * MIB)
     node = lake.start(origin__first_byte_timeout="5m", origin__hedge=False)
     lake.read(old)
     proxy.play({"fault": "delay", "ms": 200_000, "prefix": target("heat-slow")})
@@ -342,7 +342,8 @@ def test_prefetch_gives_way_while_clients_wait_and_still_goes_on(lake, proxy):
 
 @pytest.mark.long
 def test_a_prefetch_is_cancelled_when_its_files_are_replaced_and_not_by_an_append(lake, proxy):
-    old, passing, last = lake.commit(lake.file(4 * MIB)), lake.file(32 * MIB), lake.file(MIB // 4)
+    old, passing, last = lake.commit(lake.file(12 * MIB)), lake.file(32 * MIB), lake.file(MIB // 4)
+    lake.commit(lake.file(partition="cold"))
     node = lake.start(tables__bytes_per_second="512KiB")
     lake.read(old)
     lake.commit(passing, removed=[old])

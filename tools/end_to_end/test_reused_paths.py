@@ -451,4 +451,4 @@ def test_a_compaction_is_prefetched_when_the_catalog_shows_one_snapshot_without_
     publish_as_nessie()
     wait_for_jobs(lake.node)
     assert is_cached(new)
-    assert is_last or not is_cached(appended)
+    assert is_last or is_cached(appended)

@@ -90,7 +90,7 @@ choices! {
     LevelFilter { "error" => ERROR, "warn" => WARN, "info" => INFO, "debug" => DEBUG, "trace" => TRACE }
     LogFormat { "human" => Human, "json" => Json }
     Mode { "read_only" => ReadOnly, "read_write" => ReadWrite, "admin" => Admin }
-    Prefetch { "off" => Off, "compactions" => Compactions, "compactions-and-appends" => CompactionsAndAppends }
+    Prefetch { "off" => Off, "on" => On, "compactions" => On, "compactions-and-appends" => On }
     QueryRole { "all" => All, "query" => Query, "write" => Write }
     RingChoice { "auto" => Auto, "io_uring" => IoUring, "epoll" => Epoll }
     SandboxMode { "required" => Required, "auto" => Auto, "off" => Off }

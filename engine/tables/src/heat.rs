@@ -90,6 +90,8 @@ struct HeatState {
     /// Misses and fetches that wait for their file's footer, each until a deadline.
     deferred_traffic: Vec<(HeatSample, OriginUse, Monotonic)>,
     is_restored: bool,
+    /// The latest read in the checkpoint.
+    last_read_before_start: Option<UnixMillis>,
     /// Whether the ledger has changed since the last checkpoint.
     is_dirty: bool,
     /// Table IDs by display name. Rebuilt at most once for each index; `named_for` is the last such index.
@@ -110,6 +112,7 @@ impl HeatKeeper {
             traffic: Traffic::default(),
             deferred_traffic: Vec::new(),
             is_restored: false,
+            last_read_before_start: None,
             is_dirty: false,
             tables: HashMap::default(),
             named_for: Weak::new(),
@@ -163,11 +166,22 @@ impl HeatKeeper {
         changed
     }
 
+    /// The time of the last read that was saved before the node started. Blocks.
+    pub(super) fn last_read_before_start(&self) -> Option<UnixMillis> {
+        self.lock_state().last_read_before_start
+    }
+
+    /// The bytes of a table's rows that clients have been sent. Blocks.
+    pub(super) fn served_bytes(&self, table: &str) -> f64 {
+        self.lock_state().traffic.get(table, None).of(Flow::Served).total.bytes
+    }
+
     /// Locks the state, restores the checkpoint on first use, and applies the pending samples.
     fn lock_state(&self) -> MutexGuard<'_, HeatState> {
         let mut heat_state = lock(&self.heat_state);
         if !std::mem::replace(&mut heat_state.is_restored, true) {
             self.restore(&mut heat_state.ledger);
+            heat_state.last_read_before_start = heat_state.ledger.last_read();
         }
         let samples = self.drain(&mut heat_state);
         self.drain_origin_samples(&mut heat_state);

@@ -105,7 +105,7 @@ pub struct Job {
     pub bytes_done: u64,
     /// Bytes requested from the origin.
     pub origin_bytes: u64,
-    /// Files that do not fit in the cache.
+    /// Files that do not fit in the cache, or in a table's allowance for prefetches.
     pub left_out: u64,
     /// Files and manifests that could not be read, and files whose columns could not be found.
     pub failed: u64,
@@ -152,9 +152,15 @@ pub(super) struct JobHandle {
     jobs: Jobs,
     number: u64,
     task: AbortHandle,
+    loaded_bytes: Arc<AtomicU64>,
 }
 
 impl JobHandle {
+    /// The bytes that the job has cached or found cached, once it has finished.
+    pub(super) fn loaded_bytes(&self) -> u64 {
+        self.loaded_bytes.load(Ordering::Relaxed)
+    }
+
     pub(super) fn is_running(&self) -> bool {
         !self.task.is_finished()
     }
@@ -208,8 +214,13 @@ impl Jobs {
     pub(super) fn prefetch(&self, table: &TableId, work: Work) -> Result<JobHandle, OrderError> {
         let (jobs, number) = (self.clone(), self.enter(table, Cause::Prefetch, &work)?.number);
         self.known().prefetches.begun += 1;
-        let task = self.0.runtime.spawn(async move { jobs.run(number, work).await });
-        Ok(JobHandle { jobs: self.clone(), number, task: task.abort_handle() })
+        let loaded_bytes = Arc::<AtomicU64>::default();
+        let result = Arc::clone(&loaded_bytes);
+        let task = self.0.runtime.spawn(async move {
+            jobs.run(number, work).await;
+            result.store(jobs.get(number).map_or(0, |job| job.bytes_done), Ordering::Relaxed);
+        });
+        Ok(JobHandle { jobs: self.clone(), number, task: task.abort_handle(), loaded_bytes })
     }
 
     /// Returns the totals over all prefetches.

@@ -155,7 +155,9 @@ impl Warmer {
             return Vec::new();
         }
         let tables = self.registry.tables();
-        warmed.retain(|id, _| tables.contains_key(id));
+        for (id, gone) in warmed.extract_if(.., |id, _| !tables.contains_key(id)) {
+            self.prefetcher.retire(&id, gone.followed);
+        }
         let now = self.clock.now();
         let new = tables.iter().filter(|(id, table)| {
             let is_known = table.warmth.generation == table.generation

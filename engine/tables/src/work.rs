@@ -10,8 +10,7 @@ use nilas_base::{ByteRange, HashSet, doubled};
 use nilas_cache::call::PINNED_USES;
 use nilas_iceberg::fault::Fault;
 use nilas_iceberg::footer::{Footer, NameMapping};
-use nilas_iceberg::heat::DELETES;
-use nilas_iceberg::heat::transition::Demand;
+use nilas_iceberg::heat::{DELETES, Demand};
 use nilas_iceberg::manifest::{Content, File};
 use tokio::task::JoinSet;
 
@@ -96,8 +95,9 @@ impl WorkFile {
             }
             (Want::Hot(demand, passes_min), None) => {
                 // A client that reads any column of a partition also reads its delete files.
-                let deletes = if self.is_data { 0.0 } else { demand.heat.field(DELETES).bytes };
-                let passes = demand.passes().max(deletes / whole.end.max(1) as f64);
+                let deletes = demand.heat.field(DELETES).bytes / whole.end.max(1) as f64;
+                let passes =
+                    if self.is_data { demand.passes() } else { demand.queries().max(deletes) };
                 Vec::from_iter((passes >= *passes_min).then(|| (whole, uses(passes))))
             }
         };

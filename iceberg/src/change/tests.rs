@@ -390,3 +390,23 @@ fn keys_of_samples_are_those_of_files() {
     assert_eq!(key(&SampleFile::vector("p", 4, "a")), ("p".into(), Some(4)));
     assert_eq!(key(&SampleFile::data("p")), ("p".into(), None));
 }
+
+#[test]
+fn the_new_files_of_main_are_found_by_state_and_by_time() {
+    let names = |files: Vec<FileRef>| -> String {
+        files.iter().map(|it| it.file().path.name.to_owned()).collect()
+    };
+    let mut builder = TableBuilder::new();
+    builder.commit("append", &[SampleFile::data("a")]);
+    let first = builder.state("u");
+    builder.commit("append", &[SampleFile::data("b")]);
+    builder.manifests.remove(0);
+    builder.commit("overwrite", &[SampleFile::data("c")]);
+    let last = builder.state("u");
+    assert_eq!(names(added_to_main(Some(&first), &last)), "bc");
+    assert_eq!(names(added_to_main(Some(&last), &first)), "a", "a rollback");
+    assert_eq!(names(added_to_main(None, &last)), "bc");
+    assert_eq!([1, 2, 3].map(|time| names(added_since(&last, time))), ["bc", "c", ""]);
+    let nessie = builder.nessie_state();
+    assert_eq!([2, 3].map(|time| names(added_since(&nessie, time))), ["bc", ""]);
+}

@@ -1,5 +1,5 @@
 //! Tests the ledger against a log of every read, damaged checkpoints, and the choice of hot
-//! columns.
+//! columns and partitions.
 
 use std::io::Cursor;
 
@@ -7,9 +7,9 @@ use nilas_base::ByteRange;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::transition::Demand;
 use super::*;
 use crate::footer::{Column, Footer, Part, Span};
+use crate::metadata::TableMetadata;
 
 const HALF_LIFE: Duration = Duration::from_secs(10);
 const NOW: UnixMillis = UnixMillis(100_000);
@@ -114,8 +114,8 @@ fn a_column_is_hot_by_how_much_of_it_was_read_not_by_its_size() {
         spans: (0..).zip(ranges).map(span).collect(),
         start: 1000,
     };
-    let hot =
-        |chunks| Demand { heat: read_of(chunks), partition_bytes: 2000 }.hot_chunks(&footer, 0.1);
+    let demand = |chunks| Demand { heat: read_of(chunks), partition_bytes: 2000, columns: 3 };
+    let hot = |chunks| demand(chunks).hot_chunks(&footer, 0.1);
     assert_eq!(hot(&[(7, 60), (3, 60)]), [(ranges[0], 3.0)]);
     assert_eq!(hot(&[(WHOLE_FILE, 2000)]), ranges.map(|range| (range, 1.0)));
     assert_eq!(hot(&[(DELETES, 2000)]), []);
@@ -130,4 +130,82 @@ fn whatever_a_ledger_holds_its_own_checkpoint_is_read() {
     let mut again = play(&[], usize::MAX);
     checkpoint::read(&mut again, None, Cursor::new(written(&ledger, None)), NOW).unwrap();
     assert!((FIELDS_MAX..=FIELDS_MAX + 2).contains(&again.usage().keys));
+}
+
+fn table(uuid: &str, columns: &[&str]) -> TableMetadata {
+    let field = |(id, name)| serde_json::json!({"id": id, "name": name, "type": "long"});
+    let fields: Vec<_> = (1..).zip(columns).map(field).collect();
+    let document = serde_json::json!({"format-version": 2, "location": "/t", "table-uuid": uuid,
+        "current-schema-id": 0, "schemas": [{"schema-id": 0, "type": "struct", "fields": fields}]});
+    TableMetadata::parse("/t/metadata/1.json", document.to_string().as_bytes()).unwrap()
+}
+
+/// A table whose partitions have 1,000 bytes each.
+struct Growing {
+    ledger: Ledger,
+    partitions: Vec<&'static str>,
+    new: NewPartitions,
+    now: UnixMillis,
+}
+
+impl Growing {
+    fn new(partitions: &[&'static str], read: &[&str]) -> Growing {
+        let mut ledger = Ledger::new(Duration::from_secs(1 << 30), usize::MAX);
+        read.iter().for_each(|it| ledger.add("t", it, &read_of(&[(1, 500)]), NOW));
+        Growing { ledger, partitions: partitions.to_vec(), new: NewPartitions::default(), now: NOW }
+    }
+
+    fn sizes(&self) -> Sizes<'static> {
+        self.partitions.iter().map(|it| (*it, 1000)).collect()
+    }
+
+    /// Whether a file that is added to this partition inherits heat.
+    fn inherits(&mut self, partition: &'static str) -> bool {
+        let (before, metadata) = (self.sizes(), table("t", &["a", "b"]));
+        self.partitions.push(partition);
+        let (after, table) = (self.sizes(), TableDemand::new(&self.ledger, &metadata, self.now));
+        self.new.demands(&table, (&before, &after), [partition].into_iter())[partition].is_some()
+    }
+}
+
+#[test]
+fn a_new_partition_inherits_from_the_newest_ones_and_an_old_cold_one_from_none() {
+    let days = ["day=7", "day=8", "day=9", "day=10", "day=null"];
+    let mut recent = Growing::new(&days, &["day=10"]);
+    assert!(recent.inherits("day=10") && !recent.inherits("day=9"));
+    for day in ["day=11", "day=12", "day=13", "day=14", "day=15", "day=11"] {
+        assert!(recent.inherits(day), "{day}, while none of them has been read");
+    }
+    recent.now = UnixMillis(NOW.0 + 25 * 3600 * 1000);
+    assert!(!recent.inherits("day=11"), "it has been unread for a day");
+    assert!(!Growing::new(&days, &["day=7"]).inherits("day=11"), "only history is read");
+}
+
+#[test]
+fn a_new_partition_follows_those_that_share_its_values() {
+    let old = ["r=eu/day=1", "r=eu/day=2", "r=us/day=1", "r=us/day=2", "r=za/day=1", "r=za/day=2"];
+    let mut table = Growing::new(&old, &["r=eu/day=2"]);
+    assert!(table.inherits("r=eu/day=3") && !table.inherits("r=us/day=3"));
+}
+
+#[test]
+fn a_lookup_does_not_make_its_whole_partition_hot() {
+    let mut growing = Growing::new(&["p=scanned", "p=probed", "p=cold"], &["p=scanned"]);
+    growing.ledger.add("t", "p=probed", &read_of(&[(1, 5)]), NOW);
+    let metadata = table("t", &["a", "b"]);
+    let table = TableDemand::new(&growing.ledger, &metadata, NOW);
+    assert_eq!(table.hot_file_bytes(&growing.sizes(), 0.05).round(), 1200.0);
+}
+
+#[test]
+fn the_next_table_of_a_name_gets_the_heat_by_column_name() {
+    let mut ledger = play(&[], usize::MAX);
+    ledger.add("old", "p=1", &read_of(&[(1, 10), (2, 20), (DELETES, 30)]), NOW);
+    let predecessor = transition::Predecessor::of(&table("old", &["dropped", "price"]));
+    predecessor.copy_heat(&mut ledger, &table("new", &["id", "added", "price"]), NOW);
+    let heat = ledger.partition("new", "p=1", NOW).unwrap();
+    let bytes: Vec<_> = heat.fields().iter().map(|(id, heat)| (*id, heat.bytes)).collect();
+    assert_eq!(bytes, [(DELETES, 30.0), (3, 20.0)]);
+    ["old", "new"].into_iter().for_each(|table| ledger.remove_table(table));
+    assert_eq!(ledger.usage(), LedgerUsage::default());
 }

@@ -80,7 +80,7 @@ def measure(arguments):
         watched = [watch.catalog_settings(seaweed)]
         nodes = {
             name: kept(node.Node(recorder.endpoint, f"{folder}/{how}", {"heat.prefetch": how}, 1, catalogs=watched))
-            for name, how in [("nilas without prefetch", "off"), ("nilas", "compactions")]
+            for name, how in [("nilas without prefetch", "off"), ("nilas", "on")]
         }
         ways = {"direct": recorder.endpoint, "nginx-slice": sliced, **{name: it.endpoint for name, it in nodes.items()}}
         connections = {name: engine.attach_duckdb(seaweed, endpoint) for name, endpoint in ways.items()}

@@ -130,9 +130,9 @@ section! {
 
 section! {
     heat(settings: &Settings, disk: Option<&DiskConfig>, shards: u16) -> HeatSettings {
-        prefetch: Prefetch = key(Prefetch::KIND, Some("compactions"),
-            "After which commits the hot columns of new files are fetched, within tables.bytes_per_second. Needs \
-             tables.warm.");
+        prefetch: Prefetch = key(Prefetch::KIND, Some("on"),
+            "Whether the hot columns of a table's new files are fetched after each commit, within \
+             tables.bytes_per_second. Every value but off means on. Needs tables.warm.");
         hot_percent = key(Kind::Count { min: 1, max: 100_000 }, Some("5"),
             "A column of a partition is hot when its heat is at least this percentage of its size; 200 means two recent \
              full reads.");

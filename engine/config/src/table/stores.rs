@@ -87,8 +87,8 @@ section! {
             "Several cache devices, instead of disk.path or in addition to it; at most 16. A size after a path replaces \
              disk.data_bytes for that device. The node runs without a device that fails.");
         data_bytes: u64 = key(BUDGET, Some("10GiB"),
-            "Disk space for object data on each device, across all shards. Raising a disk size keeps the cache. Lowering \
-             one, or changing cache.block_bytes, may reformat the device.");
+            "Disk space for object data on each device, across all shards. Raising it keeps the cache. Lowering a disk \
+             size, or changing cache.block_bytes, may reformat the device.");
         metadata_bytes: u64 = key(BUDGET, Some("1GiB"),
             "Disk space for table metadata and footers on each device, across all shards.");
         mapping_bytes: u64 = key(BUDGET, Some("256MiB"),

@@ -52,7 +52,6 @@ pub struct HeatSettings {
     pub publishes: bool,
     /// Buckets in which it may not.
     pub read_only_buckets: Vec<Glob>,
-    /// After which commits hot data is fetched.
     pub prefetch: Prefetch,
     /// From how many passes over it a column is hot.
     pub passes_min: f64,
@@ -65,16 +64,12 @@ impl HeatSettings {
     }
 }
 
-/// After which commits hot data is fetched.
+/// Whether the hot columns of a table's new files are fetched.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Prefetch {
-    /// None.
     Off,
-    /// Those that rewrite rows.
     #[default]
-    Compactions,
-    /// Also those that add rows to hot partitions.
-    CompactionsAndAppends,
+    On,
 }
 
 /// Data that is fetched before anybody asks for it.

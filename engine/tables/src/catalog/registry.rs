@@ -112,6 +112,11 @@ impl Catalogs {
         self.latest.of(catalog, table)
     }
 
+    /// The number of nodes that watch these catalogs together.
+    pub(crate) fn member_count(&self) -> usize {
+        self.cluster.get().map_or(1, Cluster::member_count)
+    }
+
     /// Exchanges hints with the members of `cluster` from now on. Only the first call has an effect.
     pub fn share_hints(&self, cluster: &Cluster, runtime: &Handle) {
         if self.cluster.set(cluster.clone()).is_ok()

@@ -1,5 +1,5 @@
 //! The bytes that were served, missed and fetched for each partition and column since the node started. Hit ratios and
-//! balances follow from them. Unlike heat they neither decay nor outlive the node, and nothing acts on them.
+//! balances follow from them. Unlike heat they neither decay nor outlive the node.
 
 use nilas_base::HashMap;
 use nilas_iceberg::heat::FieldHeat;
