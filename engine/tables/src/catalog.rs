@@ -5,7 +5,8 @@
 //! a watcher.
 //!
 //! Start with `catalog/watcher`, the main loop. `catalog/schedule` decides when each request is
-//! sent, and `catalog/status` holds what the admin pages show.
+//! sent, `catalog/quick` adds polls for tables in use, and `catalog/status` holds what the admin
+//! pages show.
 
 mod commit;
 mod discovery;
@@ -15,6 +16,7 @@ mod latest;
 mod peers;
 mod probe;
 mod proxy;
+mod quick;
 mod registry;
 mod schedule;
 mod status;
@@ -32,6 +34,7 @@ pub use probe::probe;
 pub use proxy::{
     CommitBarrier, CommitFiles, FileBarrier, ProxyContext, ProxyOutcome, ProxyServer, ProxyStats,
 };
+pub(crate) use quick::TableUse;
 pub use registry::Catalogs;
 pub use status::{CatalogCount, CatalogSnapshot, TableStatus};
 pub use unmatched::{find_unmatched, log_unmatched};

@@ -4,8 +4,10 @@
 //! waits for it.
 //!
 //! `heat/report` and `heat/residency` produce reports, `heat/file` saves heat across restarts, and
-//! `heat/publish` shares it with other nodes. `prefetch` acts on it.
+//! `heat/publish` shares it with other nodes. `prefetch` acts on it. `heat/activity` tells the catalog
+//! watchers which tables are in use.
 
+mod activity;
 mod file;
 mod publish;
 mod report;
@@ -29,11 +31,13 @@ pub use report::{HeatRow, TableHeat};
 use nilas_cache::object::identity::ObjectName;
 use nilas_cache::telemetry::heat_sample::{HeatSample, HeatSamples, OriginUse};
 
+use super::catalog::Catalogs;
 use super::footers::{Footers, Keep, ParquetFile};
 use super::index::Latest;
 use super::read::blocking;
 use super::reader::Reader;
 use super::registry::{Registry, TableId};
+use activity::Activity;
 use traffic::{Flow, Traffic};
 
 /// How often the shards' samples are drained.
@@ -87,6 +91,7 @@ pub struct HeatKeeper {
 struct HeatState {
     ledger: Ledger,
     traffic: Traffic,
+    activity: Activity,
     /// Misses and fetches that wait for their file's footer, each until a deadline.
     deferred_traffic: Vec<(HeatSample, OriginUse, Monotonic)>,
     is_restored: bool,
@@ -110,6 +115,7 @@ impl HeatKeeper {
         let heat_state = HeatState {
             ledger: Ledger::new(half_life, usize::try_from(memory_bytes).unwrap_or(usize::MAX)),
             traffic: Traffic::default(),
+            activity: Activity::new(parts.registry.clone(), parts.reader.places().clone()),
             deferred_traffic: Vec::new(),
             is_restored: false,
             last_read_before_start: None,
@@ -140,7 +146,9 @@ impl HeatKeeper {
     }
 
     /// Drains samples until the node stops.
-    pub(super) async fn run(self: Arc<Self>) {
+    pub(super) async fn run(self: Arc<Self>, catalogs: Catalogs) {
+        let keeper = Arc::clone(&self);
+        blocking(move || lock(&keeper.heat_state).activity.catalogs = catalogs).await;
         loop {
             if !self.parts.samples.is_empty() || self.has_deferred.load(Ordering::Relaxed) {
                 let keeper = Arc::clone(&self);
@@ -200,10 +208,14 @@ impl HeatKeeper {
         let (mut tally, mut taken) = (Tally::new(&index), 0);
         let new = self.parts.samples.drain().inspect(|_| taken += 1);
         for (name, range) in std::mem::take(&mut heat_state.deferred).into_iter().chain(new) {
-            if let Counted::LacksFooter(fact) = tally.count(&name.bucket, &name.key, range) {
-                match self.await_footer(heat_state, &index, (&name, fact), now) {
-                    Some(until) if now < until => heat_state.deferred.push((name, range)),
-                    _ => tally.count_whole(fact, range),
+            match tally.count(&name.bucket, &name.key, range) {
+                Counted::Yes => {}
+                Counted::NoData => heat_state.activity.note_other(&index, &name, now),
+                Counted::LacksFooter(fact) => {
+                    match self.await_footer(heat_state, &index, (&name, fact), now) {
+                        Some(until) if now < until => heat_state.deferred.push((name, range)),
+                        _ => tally.count_whole(fact, range),
+                    }
                 }
             }
         }
@@ -213,9 +225,11 @@ impl HeatKeeper {
             if let Some(metadata) = self.metadata(heat_state, &index, table) {
                 heat_state.ledger.add(metadata.identity(), partition, heat, wall);
                 heat_state.traffic.add(metadata.identity(), partition, Flow::Served, heat);
+                heat_state.activity.note_rows(&heat_state.tables[table], heat.total.requests);
                 heat_state.is_dirty = true;
             }
         }
+        heat_state.activity.report(wall);
         taken
     }
 

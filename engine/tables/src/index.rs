@@ -140,7 +140,11 @@ impl Indexer {
             for id in cooled {
                 self.registry.with(&id, |table| table.warmth = Warmth::default());
             }
-            for TableUpdate { id, generation, .. } in updates {
+            for TableUpdate { id, generation, state, .. } in updates {
+                // A table that could not be read keeps its files.
+                if state.is_some() || generation == Generation::MAX {
+                    self.catalogs.note_indexed(&id, state.as_ref().map(|it| &**it.metadata()));
+                }
                 self.registry.with(&id, |table| table.indexed = generation);
             }
             self.registry.tell_indexed();

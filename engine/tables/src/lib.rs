@@ -241,7 +241,7 @@ impl Tables {
         };
         tokio::spawn(indexer.run());
         tokio::spawn(warmer.run());
-        tokio::spawn(Arc::clone(&self.heat).run());
+        tokio::spawn(Arc::clone(&self.heat).run(catalogs));
         tokio::spawn(Arc::clone(&self.heat).keep_checkpoints());
     }
 

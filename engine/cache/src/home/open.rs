@@ -70,6 +70,8 @@ pub struct Flight {
     /// The identity of the request. The origin may allow one identity and deny another.
     signer: Signer,
     waiters: RefCell<Vec<Delivered<Call>>>,
+    /// The node's own reads that could not join it. They start again once it has ended, and find its bytes.
+    followers: RefCell<Vec<Delivered<Call>>>,
     purpose: Purpose,
     /// What the first reader wants.
     want: OpenWant,
@@ -99,6 +101,7 @@ impl Flight {
         Flight {
             signer,
             waiters,
+            followers: RefCell::default(),
             purpose: Purpose::Read,
             want,
             is_shared,
@@ -200,7 +203,7 @@ fn join_or_start(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     join_flight(shard, delivered);
 }
 
-/// Joins or starts an origin request for this name, and returns its flight.
+/// Joins or starts an origin request for this name, and returns its flight. A follower has none yet.
 fn join_flight(shard: &Rc<Shard>, delivered: Delivered<Call>) -> Option<Rc<Flight>> {
     let Call::Open(call) = &*delivered else { return None };
     let name = NameRef { bucket: &call.name.bucket, key: &call.name.key };
@@ -215,6 +218,15 @@ fn join_flight(shard: &Rc<Shard>, delivered: Delivered<Call>) -> Option<Rc<Fligh
         flight.ticket.promote(class);
         flight.waiters.borrow_mut().push(delivered);
         return Some(Rc::clone(flight));
+    }
+    // A client asked for the file before its table listed it. Warming and prefetch would fetch the same bytes again.
+    if let Some(flight) = listed.as_ref().filter(|it| !it.is_shared && it.want.body)
+        && shares
+        && call.want.is_own
+        && shard.home.judge.borrow().is_vouched(name)
+    {
+        flight.followers.borrow_mut().push(delivered);
+        return None;
     }
     let (want, signer, name) = (call.want, call.signer.clone(), name.to_name());
     let is_second =
@@ -287,6 +299,7 @@ async fn run_flight(shard: Rc<Shard>, flight: Rc<Flight>, name: Arc<ObjectName>)
         }
         outcome => reply_to_waiters(&shard, &flight, outcome),
     }
+    flight.followers.take().into_iter().for_each(|follower| join_or_start(&shard, follower));
 }
 
 #[expect(clippy::large_enum_variant, reason = "it is returned once, and never stored")]

@@ -33,7 +33,8 @@ section! {
         exclude: Vec<Glob> = key(Kind::Globs, Some(""),
             "Tables not to watch even if catalog.include matches them, in the same form.");
         poll_interval: Duration = key(Kind::Duration { min_ns: SECOND / 10, max_ns: DAY }, Some("30s"),
-            "How often each table is polled, with 10% jitter.");
+            "How often each table is polled, with 10% jitter. Tables in use also get quick polls, up to ten a second in \
+             all, unless this is longer than 30s.");
         listing_interval: Duration = key(Kind::Duration { min_ns: SECOND / 10, max_ns: DAY }, Some("5m"),
             "How often the catalog's tables are listed.");
         tables_max: usize = key(Kind::Count { min: 1, max: 1_000_000 }, Some("10000"),

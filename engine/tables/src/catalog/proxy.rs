@@ -4,6 +4,7 @@
 //!
 //! `server` is the listener, `message` has the HTTP rules, `delegation` requests vended keys,
 //! `rewrite` changes the responses, and `reuse` gives a caller its earlier credentials again.
+//! `versions` tells the node of the commits that loads show.
 
 mod barrier;
 mod budget;
@@ -15,6 +16,7 @@ mod reuse;
 mod rewrite;
 mod server;
 mod status;
+mod versions;
 
 pub use barrier::CommitBarrier;
 pub use commit::{CommitFiles, FileBarrier};
@@ -213,6 +215,9 @@ impl Proxy {
             reply = self.send_preferring_keys(&call, resource).await?;
         }
         lock(&self.cache).remove(&key);
+        if let Resource::Table(table) = resource {
+            self.compare_with_node(table, &reply).await;
+        }
         let upstream_etag = reply
             .headers()
             .get(ETAG)

@@ -8,6 +8,7 @@ use nilas_cache::cluster::Cluster;
 use nilas_cache::port::pressure::Pressure;
 use nilas_catalog_client::CatalogSettings;
 use nilas_iceberg::catalog::TableName;
+use nilas_iceberg::metadata::TableMetadata;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
 
@@ -18,11 +19,15 @@ use super::hint::{HintEnd, HintPort};
 use super::latest::{Latest, TableFacts};
 use super::peers;
 use super::proxy::{ProxyContext, ProxyServer};
+use super::quick::TableUse;
 use super::status::{CatalogSnapshot, CatalogStatus};
 use super::watcher::{Watcher, WatcherParts};
+use crate::TableId;
 
 /// The capacity of the event queue. It is small because each event may hold a table's whole metadata.
 pub(crate) const EVENTS_WAITING_MAX: usize = 4;
+/// The reports of clients' reads that wait for a watcher. More are dropped, which at worst delays an update.
+const USES_WAITING_MAX: usize = 64;
 
 /// A shared handle to the watched catalogs. The watchers stop when the last clone is dropped.
 #[derive(Clone, Default)]
@@ -38,6 +43,7 @@ struct Watched {
     settings: Arc<CatalogSettings>,
     status: Arc<CatalogStatus>,
     hints: HintPort,
+    uses: mpsc::Sender<Vec<TableUse>>,
 }
 
 impl Catalogs {
@@ -64,6 +70,7 @@ impl Catalogs {
         events: mpsc::Sender<CatalogEvent>,
     ) -> Result<Catalogs, String> {
         let completed = Arc::new(Notify::new());
+        let cluster = Arc::new(OnceLock::new());
         let mut watched = Vec::with_capacity(settings.len());
         for settings in settings {
             let settings = Arc::new(settings.clone());
@@ -71,20 +78,23 @@ impl Catalogs {
             let client = Client::new(&settings, Arc::clone(&status.requests), clock.clone())
                 .map_err(|cause| format!("cannot use catalog {:?}: {cause}", settings.name))?;
             let (hints, queue) = HintPort::pair();
+            let (uses, use_queue) = mpsc::channel(USES_WAITING_MAX);
             let watcher = Watcher::new(WatcherParts {
                 settings: Arc::clone(&settings),
                 client,
                 status: Arc::clone(&status),
                 hints: queue,
+                uses: use_queue,
+                cluster: Arc::clone(&cluster),
                 events: events.clone(),
                 completed: Arc::clone(&completed),
                 clock: clock.clone(),
                 rng: Rng::from_seed(rng.next_u64()),
             });
             runtime.spawn(watcher.run());
-            watched.push(Watched { settings, status, hints });
+            watched.push(Watched { settings, status, hints, uses });
         }
-        Ok(Catalogs { watched: watched.into(), completed, ..Catalogs::default() })
+        Ok(Catalogs { watched: watched.into(), completed, cluster, latest: Latest::default() })
     }
 
     /// Starts the configured proxies. Must be called within a Tokio runtime.
@@ -141,6 +151,21 @@ impl Catalogs {
             return Some(HintEnd::Unwatched);
         }
         Some(watched.hints.hint(table, &watched.status))
+    }
+
+    /// Tells a catalog's watcher what clients have done with its tables. Never waits.
+    pub(crate) fn note_uses(&self, catalog: &str, uses: Vec<TableUse>) {
+        if let Some(watched) = self.watched.iter().find(|one| one.settings.name == catalog) {
+            drop(watched.uses.try_send(uses));
+        }
+    }
+
+    /// Tells a catalog's proxy which table the shards now serve under a name, if any.
+    pub(crate) fn note_indexed(&self, id: &TableId, metadata: Option<&TableMetadata>) {
+        let watched = self.watched.iter().find(|one| one.settings.name == *id.catalog);
+        if let Some(watched) = watched.filter(|one| one.settings.proxy.is_some()) {
+            watched.status.proxy.versions.set_indexed(&id.name, metadata);
+        }
     }
 
     /// Opens a table for an update.

@@ -5,12 +5,17 @@
 //! delays only the table that got it. Some errors point to the whole catalog instead: a failed
 //! authentication or connection, a 429, a 503, or the eighth error in a row. All tasks then pause,
 //! and afterwards run one at a time until the catalog has recovered.
+//!
+//! A quick poll starts a table's poll ahead of its time, but never while the table or the catalog
+//! backs off.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use nilas_base::{HashMap, Monotonic, Rng, doubled};
 use nilas_iceberg::catalog::TableName;
+
+use super::quick::{QuickPolls, Reason, TableUse, earlier};
 
 /// The longest backoff of a failing task, unless its regular interval is longer.
 const BACK_OFF_MAX: Duration = Duration::from_secs(15 * 60);
@@ -82,6 +87,8 @@ pub(super) struct Schedule {
     /// Expedited tasks that have not started yet. They alternate with the other tasks, however overdue those are.
     expedited: BTreeSet<Task>,
     was_last_expedited: bool,
+    /// Quick polls take the turns that expedited tasks leave unused.
+    pub(super) quick: QuickPolls,
     in_flight: usize,
     paused_until: Option<Monotonic>,
     pauses: u32,
@@ -98,6 +105,7 @@ impl Schedule {
             due: BTreeSet::default(),
             expedited: BTreeSet::default(),
             was_last_expedited: false,
+            quick: QuickPolls::new(intervals.poll),
             in_flight: 0,
             paused_until: None,
             pauses: 0,
@@ -112,22 +120,48 @@ impl Schedule {
         if self.pause(now).is_some() || self.in_flight >= self.in_flight_limit() {
             return None;
         }
-        let first = self.due.first().filter(|(at, _)| *at <= now)?.clone();
-        let expedited = self.first_expedited(now).filter(|_| !self.was_last_expedited);
-        self.was_last_expedited = expedited.is_some();
-        let (_, task) = self.due.take(&expedited.unwrap_or(first)).expect("just seen");
+        let first = self.due.first().filter(|(at, _)| *at <= now).map(|(_, task)| task.clone());
+        let is_turn_of_first = first.is_some() && self.was_last_expedited;
+        let urgent = if is_turn_of_first { None } else { self.next_urgent(now) };
+        let is_urgent = urgent.is_some();
+        let (task, reason) = urgent.or(first.map(|task| (task, None)))?;
+        self.was_last_expedited = is_urgent;
         self.expedited.remove(&task);
         let entry = self.tasks.get_mut(&task).expect("what is due is known");
+        let When::At(at) = entry.when else { unreachable!("a running task is not due") };
         entry.when = When::Running { is_wanted_again: false, is_forgotten: false };
+        self.due.remove(&(at, task.clone()));
         self.in_flight += 1;
+        if let Task::Load(table) = &task {
+            self.quick.began(table, reason, now);
+        }
         Some(task)
     }
 
-    fn first_expedited(&self, now: Monotonic) -> Option<(Monotonic, Task)> {
-        self.expedited.iter().find_map(|task| match self.tasks.get(task)?.when {
-            When::At(at) if at <= now => Some((at, task.clone())),
-            _ => None,
-        })
+    /// An expedited task that is due, or else a quick poll with its reason.
+    fn next_urgent(&mut self, now: Monotonic) -> Option<(Task, Option<Reason>)> {
+        let is_due = |task: &&Task| {
+            self.tasks.get(*task).is_some_and(|it| matches!(it.when, When::At(at) if at <= now))
+        };
+        if let Some(task) = self.expedited.iter().find(is_due) {
+            return Some((task.clone(), None));
+        }
+        if self.pauses > 0 {
+            return None;
+        }
+        self.quick.next(now).map(|(table, reason)| (Task::Load(table), Some(reason)))
+    }
+
+    /// Records what clients have done with a table.
+    pub(super) fn note_use(&mut self, used: &TableUse, now: Monotonic) {
+        let is_free = self.is_free(&Task::Load(used.table.clone()));
+        self.quick.note_use(used, is_free, now);
+    }
+
+    /// Whether a task only waits for its regular time.
+    fn is_free(&self, task: &Task) -> bool {
+        let waits = |entry: &Entry| matches!(entry.when, When::At(_)) && entry.failures == 0;
+        self.tasks.get(task).is_some_and(waits) && !self.expedited.contains(task)
     }
 
     /// When to call [`Schedule::next`] again, unless a task finishes first.
@@ -135,8 +169,9 @@ impl Schedule {
         if self.in_flight >= self.in_flight_limit() {
             return None;
         }
-        let (due, _) = self.due.first()?;
-        Some(self.paused_until.map_or(*due, |until| until.max(*due)))
+        let quick = self.quick.wake_at().filter(|_| self.pauses == 0);
+        let due = earlier(self.due.first().map(|(at, _)| *at), quick)?;
+        Some(self.paused_until.map_or(due, |until| until.max(due)))
     }
 
     /// The limit on requests in flight, which is one while the catalog is failing.
@@ -176,6 +211,9 @@ impl Schedule {
     /// Schedules a task as soon as possible, but no sooner than `HINT_INTERVAL_MIN` after its last run.
     pub(super) fn expedite(&mut self, task: Task, now: Monotonic) {
         self.expedited.insert(task.clone());
+        if let Task::Load(table) = &task {
+            self.quick.set_free(table, false, now);
+        }
         let entry = self.tasks.get(&task);
         let last = entry.and_then(|entry| entry.ended).map(|at| at.after(HINT_INTERVAL_MIN));
         let at = last.map_or(now, |earliest| earliest.max(now));
@@ -188,6 +226,9 @@ impl Schedule {
     /// Removes a task. If the task is running, it finishes and is not rescheduled.
     pub(super) fn forget(&mut self, task: &Task) {
         self.expedited.remove(task);
+        if let Task::Load(table) = task {
+            self.quick.forget(table);
+        }
         let Some(entry) = self.tasks.get_mut(task) else { return };
         match &mut entry.when {
             When::Running { is_forgotten, .. } => *is_forgotten = true,
@@ -229,6 +270,9 @@ impl Schedule {
         entry.when = When::At(at);
         self.due.insert((at, task.clone()));
         self.tasks.insert(task.clone(), entry);
+        if let Task::Load(table) = task {
+            self.quick.set_free(table, self.is_free(task), now);
+        }
     }
 
     fn update_pause(&mut self, ended: Ended, now: Monotonic) {
@@ -262,6 +306,8 @@ impl Schedule {
             Some(now.after(self.jittered(wait)))
         };
         self.paused_until = until.max(asked);
+        // A catalog that throttles would otherwise get the whole budget again after one success.
+        self.quick.hold(self.paused_until.unwrap_or(now).after(self.intervals.poll));
     }
 
     fn wait(&self, task: &Task, failures: u32) -> Duration {

@@ -6,6 +6,7 @@ mod discovery;
 mod headers;
 mod lending;
 mod proofs;
+mod quick;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};

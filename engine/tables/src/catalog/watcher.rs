@@ -8,10 +8,11 @@
 mod request;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use nilas_base::{Clock, HashMap, Monotonic, Rng};
+use nilas_cache::cluster::Cluster;
 use nilas_catalog_client::CatalogSettings;
 use nilas_iceberg::catalog::{
     Listed, LoadedTable, Routes, StorageCredentials, TableAnswer, TableName,
@@ -25,7 +26,9 @@ use super::client::Client;
 use super::discovery;
 use super::event::{CatalogEvent, TableSeen};
 use super::hint::HintQueue;
+use super::peers;
 use super::probe::login_cure;
+use super::quick::{Place, Reason, TableUse};
 use super::schedule::{Ended, Intervals, Schedule, Task};
 use super::status::{CatalogCount, CatalogStatus, TableStatus};
 use super::trouble::{Trouble, is_login_failure};
@@ -63,6 +66,8 @@ pub(super) struct WatcherParts {
     pub(super) client: Client,
     pub(super) status: Arc<CatalogStatus>,
     pub(super) hints: HintQueue,
+    pub(super) uses: mpsc::Receiver<Vec<TableUse>>,
+    pub(super) cluster: Arc<OnceLock<Cluster>>,
     pub(super) events: mpsc::Sender<CatalogEvent>,
     pub(super) completed: Arc<Notify>,
     pub(super) clock: Clock,
@@ -76,6 +81,8 @@ pub(super) struct Watcher {
     client: Arc<Client>,
     status: Arc<CatalogStatus>,
     hints: HintQueue,
+    uses: mpsc::Receiver<Vec<TableUse>>,
+    cluster: Arc<OnceLock<Cluster>>,
     events: mpsc::Sender<CatalogEvent>,
     /// See `Catalogs::may_be_complete`.
     completed: Arc<Notify>,
@@ -98,7 +105,18 @@ struct ChannelClosed;
 
 impl Watcher {
     pub(super) fn new(parts: WatcherParts) -> Watcher {
-        let WatcherParts { settings, client, status, hints, events, completed, clock, rng } = parts;
+        let WatcherParts {
+            settings,
+            client,
+            status,
+            hints,
+            uses,
+            cluster,
+            events,
+            completed,
+            clock,
+            rng,
+        } = parts;
         let intervals = Intervals {
             poll: settings.poll_interval,
             listing: settings.listing_interval,
@@ -114,6 +132,8 @@ impl Watcher {
             client: Arc::new(client),
             status,
             hints,
+            uses,
+            cluster,
             events,
             completed,
             clock,
@@ -138,6 +158,7 @@ impl Watcher {
                     Some(table) => { self.hint(table); Ok(()) }
                     None => Err(ChannelClosed),
                 },
+                Some(uses) = self.uses.recv() => { self.note_uses(&uses); Ok(()) }
                 () = tokio::time::sleep(sleep) => Ok(()),
             };
             if handled.is_err() {
@@ -164,7 +185,12 @@ impl Watcher {
                 let etag = self.known.get(table).and_then(|known| known.etag.clone());
                 // The response must be newer than the last hint.
                 let since_hint = self.hinted.get(table).map(|at| self.clock.now().since(*at));
-                let age_max = self.settings.poll_age_max().min(since_hint.unwrap_or(Duration::MAX));
+                let reason = self.schedule.quick.reason(table);
+                // A busy table accepts an old response too: only the built-in catalog gives one, and it sends hints.
+                let age_max = match reason {
+                    Some(Reason::Suspect) => Duration::ZERO,
+                    _ => self.settings.poll_age_max().min(since_hint.unwrap_or(Duration::MAX)),
+                };
                 let (table, routes) = (table.clone(), Arc::clone(routes));
                 self.running
                     .spawn(async move { load(&client, &routes, &table, etag, age_max).await })
@@ -190,6 +216,7 @@ impl Watcher {
         let now = self.clock.now();
         match outcome {
             Ok(found) => {
+                self.update_place();
                 self.schedule.done(&task, found.ended(), now);
                 self.found(task, found).await
             }
@@ -218,6 +245,7 @@ impl Watcher {
                     }
                     Found::Table(TableAnswer::Unchanged) => {
                         self.status.count(CatalogCount::PollsUnchanged);
+                        self.schedule.quick.found_nothing(&table, 0);
                         Ok(())
                     }
                     Found::Routes(_) | Found::Listed { .. } => unreachable!("matched before"),
@@ -319,6 +347,31 @@ impl Watcher {
         }
     }
 
+    fn note_uses(&mut self, uses: &[TableUse]) {
+        self.update_place();
+        for used in uses.iter().filter(|used| self.known.contains_key(&used.table)) {
+            self.schedule.note_use(used, self.clock.now());
+        }
+    }
+
+    fn update_place(&mut self) {
+        let place = self.cluster.get().map_or(Place::ALONE, peers::place);
+        self.schedule.quick.set_place(place, self.clock.now(), self.clock.wall());
+    }
+
+    /// Passes a table's new version, or its end, to the proxy and perhaps to the other members.
+    fn changed(&mut self, table: &TableName, version: Option<&str>) {
+        self.status.proxy.invalidate(table);
+        if self.settings.proxy.is_some() {
+            self.status.proxy.versions.set_watched(table, version);
+        }
+        if self.schedule.quick.found_commit(table, self.clock.now())
+            && let Some(cluster) = self.cluster.get()
+        {
+            peers::send(cluster, &self.name, table);
+        }
+    }
+
     async fn loaded(&mut self, table: TableName, loaded: LoadedTable) -> Result<(), ChannelClosed> {
         let Some(known) = self.known.get_mut(&table) else { return Ok(()) };
         let LoadedTable { etag, metadata_location, metadata, credentials, .. } = loaded;
@@ -327,8 +380,9 @@ impl Watcher {
             true => credentials,
             false => StorageCredentials::default(),
         };
-        let state = match &metadata_location {
-            Some(location) => State::At(table_version(location, &metadata)),
+        let version = metadata_location.as_ref().map(|it| table_version(it, &metadata));
+        let state = match &version {
+            Some(version) => State::At(version.clone()),
             None => State::Hash(xxh3_64(&metadata)),
         };
         // Many catalogs derive the ETag from the location, and would return 304 for a table that was created again.
@@ -336,11 +390,12 @@ impl Watcher {
             .clone()
             .filter(|_| !metadata_location.as_deref().is_some_and(is_numbered_metadata));
         if known.state.as_ref() == Some(&state) {
+            self.schedule.quick.found_nothing(&table, metadata.len());
             return self.update_credentials(table, credentials).await;
         }
         known.state = Some(state);
         known.credentials = credentials.clone();
-        self.status.proxy.invalidate(&table);
+        self.changed(&table, version.as_deref());
         self.status.count(CatalogCount::TablesSeen);
         self.plan_renewal(&table, &credentials);
         let catalog = Arc::clone(&self.name);
@@ -410,6 +465,11 @@ impl Watcher {
     }
 
     async fn drop_table(&mut self, table: TableName) -> Result<(), ChannelClosed> {
+        let was_seen = self.known.remove(&table).is_some_and(|known| known.state.is_some());
+        if was_seen {
+            self.changed(&table, None);
+        }
+        self.schedule.quick.forget(&table);
         if !self.named.contains(&table) {
             self.schedule.forget(&Task::Load(table.clone()));
         } else if self.absent.insert(table.clone()) {
@@ -424,11 +484,9 @@ impl Watcher {
         if self.status.shown().tables.remove(&table).is_some() {
             self.completed.notify_one();
         }
-        let was_seen = self.known.remove(&table).is_some_and(|known| known.state.is_some());
         if !was_seen {
             return Ok(());
         }
-        self.status.proxy.invalidate(&table);
         self.status.count(CatalogCount::TablesGone);
         self.emit(CatalogEvent::TableGone { catalog: Arc::clone(&self.name), table }).await
     }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use nilas_iceberg::catalog::{Resource, TableName};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::versions::Versions;
 use crate::catalog::client::Root;
 
 /// Tables share this many epochs; a collision costs a revalidation.
@@ -53,6 +54,7 @@ pub(in crate::catalog) struct ProxyStatus {
     /// The base URL of the routes other than `/v1/config`. Engines request the configuration only once, so after a
     /// restart the proxy learns this URL from the watcher.
     pub(in crate::catalog) routes_root: Mutex<Option<Root>>,
+    pub(in crate::catalog) versions: Versions,
 }
 
 impl ProxyStatus {
@@ -64,6 +66,7 @@ impl ProxyStatus {
             catalog_epoch: AtomicU64::new(0),
             listing_epoch: AtomicU64::new(0),
             routes_root: Mutex::default(),
+            versions: Versions::default(),
             table_epochs: [const { AtomicU64::new(0) }; TABLE_EPOCHS],
         }
     }
