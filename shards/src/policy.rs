@@ -5,6 +5,7 @@ pub mod carry_over;
 pub mod eviction;
 pub(crate) mod kind;
 pub mod protection;
+pub(crate) mod reuse;
 pub mod share;
 pub mod sizing;
 pub(crate) mod sketch;

@@ -479,8 +479,11 @@ impl Store {
             return true;
         }
         loop {
-            let index = &self.index;
-            let Some(id) = self.eviction.evict(&|id| index.may_leave(id)) else {
+            let (index, sector_bytes) = (&self.index, self.geometry.sector_bytes);
+            let is_unread = |id| {
+                index.find(id).is_some_and(|it| !index.get(it).is_read_to_last_sector(sector_bytes))
+            };
+            let Some(id) = self.eviction.evict(&|id| index.may_leave(id), &is_unread) else {
                 // A read never waits for the memory of a protected block.
                 let weakest = self.protections.unpinned().find(|id| index.may_leave(*id));
                 let Some(weakest) = weakest else { return self.evict_guaranteed() };

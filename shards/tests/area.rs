@@ -9,6 +9,8 @@ mod model;
 mod pool;
 #[path = "area/protection.rs"]
 mod protection;
+#[path = "area/repeats.rs"]
+mod repeats;
 #[path = "area/share.rs"]
 mod share;
 #[expect(dead_code, reason = "the stage of the reactor's suite has more than is needed here")]

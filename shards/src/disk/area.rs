@@ -13,9 +13,12 @@
 //! - `recovery` rebuilds the index.
 //! - The `admission` policy decides what is written once the area is full, and the `carry_over`
 //!   policy decides what survives eviction. `protection` and `share` override both.
+//! - `trial` admits some data that the policy declines. `refetches` and `idleness` decline some that
+//!   it admits.
 
 mod ghosts;
 mod headers;
+mod idleness;
 mod inherited;
 mod join;
 mod pool;
@@ -23,6 +26,7 @@ mod protection;
 mod reader;
 mod reclaim;
 mod recovery;
+mod refetches;
 mod repair;
 mod scan;
 mod segments;
@@ -49,6 +53,7 @@ use crate::store::BlockId;
 use headers::Headers;
 use inherited::Contribution;
 use pool::INHERITED;
+use refetches::Refetches;
 use segments::Segments;
 use share::SetShares;
 use writer::Writer;
@@ -170,6 +175,8 @@ struct Area {
     share: Option<PoolShare>,
     contribution: RefCell<Contribution>,
     admission: RefCell<Box<dyn Admission>>,
+    /// `None` if everything is admitted.
+    refetches: Option<RefCell<Refetches>>,
     carry_over: RefCell<Box<dyn CarryOver>>,
     /// Shared by all areas of the set.
     protections: OnceCell<Rc<RefCell<Protections>>>,
@@ -222,6 +229,8 @@ impl AreaStore {
             index_bytes_max: index_bytes_max.saturating_sub(policy_bytes),
             index: RefCell::default(),
             admission: RefCell::new(admission),
+            refetches: (policies.admission != AdmissionKind::Always)
+                .then(|| RefCell::new(Refetches::new(place.length))),
             carry_over: RefCell::new(carry_over),
             protections: OnceCell::new(),
             shares: RefCell::default(),

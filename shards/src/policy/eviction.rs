@@ -3,6 +3,7 @@
 //! are deterministic: they use no randomness and no clock, so the same calls give the same victims.
 //!
 //! The default is S3-FIFO with a third of the memory for new blocks, because a lakehouse's newest data is its hottest.
+//! It also keeps what fits of a repeated scan.
 //! W-TinyLFU and SIEVE miss slightly less while popularity is stable. But W-TinyLFU rejects a new block on a tie, and
 //! SIEVE's hand moves closer to the newest block with each partition that it keeps, until the next partition is evicted
 //! before its second read. The other policies remain because they are documented values of `cache.eviction`.
@@ -48,6 +49,16 @@ pub trait Eviction {
     /// Removes and returns a victim among the blocks that `may_leave` accepts, or `None` if it accepts none. The victim
     /// can be the newest block.
     fn evict(&mut self, may_leave: &dyn Fn(BlockId) -> bool) -> Option<BlockId>;
+
+    /// As [`Eviction::evict`], for a caller that knows which blocks were loaded for a reader who has yet to reach them.
+    /// Only a policy that evicts some blocks right after their insertion needs to know.
+    fn evict_sparing(
+        &mut self,
+        may_leave: &dyn Fn(BlockId) -> bool,
+        _is_unread: &dyn Fn(BlockId) -> bool,
+    ) -> Option<BlockId> {
+        self.evict(may_leave)
+    }
 
     /// The total weight of the blocks in the policy.
     fn weight_bytes(&self) -> u64;
@@ -112,6 +123,14 @@ impl<P: Eviction + ?Sized> Eviction for Box<P> {
 
     fn evict(&mut self, may_leave: &dyn Fn(BlockId) -> bool) -> Option<BlockId> {
         (**self).evict(may_leave)
+    }
+
+    fn evict_sparing(
+        &mut self,
+        may_leave: &dyn Fn(BlockId) -> bool,
+        is_unread: &dyn Fn(BlockId) -> bool,
+    ) -> Option<BlockId> {
+        (**self).evict_sparing(may_leave, is_unread)
     }
 
     fn weight_bytes(&self) -> u64 {

@@ -131,6 +131,16 @@ impl Key {
         Key(base, mixed(second ^ base.rotate_left(32)))
     }
 
+    /// The key's place in a table of any length.
+    pub(crate) fn slot(self, slots: usize) -> usize {
+        (self.0 % slots as u64) as usize
+    }
+
+    /// Bits that are independent of the key's slot.
+    pub(crate) fn fingerprint(self) -> u32 {
+        (self.1 >> 32) as u32
+    }
+
     /// The key's column in `row`. `columns` is a power of two.
     pub(crate) fn column(self, row: usize, columns: usize) -> usize {
         let hash = self.0.wrapping_add(self.1.wrapping_mul(row as u64));

@@ -23,13 +23,18 @@ impl Policies {
         if block.is_replica { &mut self.replicas } else { &mut *self.own }
     }
 
-    pub(super) fn evict(&mut self, may_leave: &dyn Fn(BlockId) -> bool) -> Option<BlockId> {
+    pub(super) fn evict(
+        &mut self,
+        may_leave: &dyn Fn(BlockId) -> bool,
+        is_unread: &dyn Fn(BlockId) -> bool,
+    ) -> Option<BlockId> {
         let Policies { own, replicas } = self;
+        let evict = |policy: &mut dyn Eviction| policy.evict_sparing(may_leave, is_unread);
         let replica_bytes = replicas.weight_bytes();
         if replica_bytes * REPLICA_DIVISOR > replica_bytes + own.weight_bytes() {
-            replicas.evict(may_leave).or_else(|| own.evict(may_leave))
+            evict(replicas).or_else(|| evict(own))
         } else {
-            own.evict(may_leave).or_else(|| replicas.evict(may_leave))
+            evict(own).or_else(|| evict(replicas))
         }
     }
 

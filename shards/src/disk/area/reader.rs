@@ -154,7 +154,10 @@ impl Area {
         if run.uses == 0 {
             self.earn_trial(run.data_bytes.into());
         }
-        self.index.borrow_mut().note_use(block, run.place);
+        let idleness = &mut self.segments.borrow_mut().idleness;
+        let round =
+            idleness.note_read(run.place.segment, run.round, run.pages() * PAGE_BYTES as u32);
+        self.index.borrow_mut().note_use(block, run.place, round);
         self.carry_over.borrow_mut().touch(block);
     }
 

@@ -100,6 +100,15 @@ impl Area {
         self.segments.borrow().free() <= FREE_MIN || self.index_is_short()
     }
 
+    /// Whether there is room for bytes that were fetched again after `interval`, or a segment that
+    /// yields to them.
+    pub(super) fn make_way(&self, interval: u32, bytes: u64) -> bool {
+        if !super::idleness::knob("CONTEST") {
+            return true;
+        } // KNOB
+        !self.is_under_pressure() || self.segments.borrow_mut().idleness.make_way(interval, bytes)
+    }
+
     /// Takes the next victim. If the open segment alone fills the index, it is sealed and taken.
     fn take_oldest(self: &Rc<Self>) -> Option<u32> {
         let oldest = self.segments.borrow_mut().take_oldest();
@@ -125,6 +134,7 @@ impl Area {
         // Inherited records are not carried over: other shards own their blocks.
         if !self.release_slot(segment) {
             let blocks = self.blocks_of(segment).await;
+            self.expire_if_displaced(segment, &blocks);
             let runs = self.all_runs_in(segment, &blocks);
             let lost_uses = u8::from(self.segments.borrow_mut().renew(segment));
             if may_requeue && keeps_protected && self.requeue(segment, &runs, lost_uses) {
@@ -156,6 +166,14 @@ impl Area {
         match scanned.is_sealed() && scanned.header.ok() == life {
             true => scanned.entries.into_iter().map(|entry| entry.block).collect(),
             false => self.index.borrow().blocks_in(segment).collect(),
+        }
+    }
+
+    /// A displaced segment keeps only the records that were read while it was idle.
+    fn expire_if_displaced(&self, segment: u32, blocks: &HashSet<BlockId>) {
+        let Some(round) = self.segments.borrow_mut().end_displaced_round(segment) else { return };
+        for (block, run) in self.all_runs_in(segment, blocks) {
+            self.index.borrow_mut().expire(block, run.place, round);
         }
     }
 

@@ -173,6 +173,7 @@ impl Area {
                 data_bytes: entry.data_bytes,
                 header_pages: entry.header_pages as u16,
                 uses: 0,
+                round: 0,
             };
             records += u64::from(match source == segment {
                 true => self.index.borrow_mut().insert_found(entry.block, run, age),

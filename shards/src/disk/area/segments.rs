@@ -20,11 +20,14 @@
 //! until as many bytes of requeued segments have been freed. With single turns alone, a new working
 //! set would be fetched four times before it displaced an old one. Other refetches must not have
 //! this effect, because every scan has many.
+//!
+//! A segment that refetched data has displaced (see `idleness`) goes before both queues.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::ghosts::Ghosts;
+use super::idleness::Idleness;
 use super::pool::{INHERITED, PoolShare};
 use crate::disk::format::{
     AreaPlace, Generation, PAGE_BYTES, SegmentHeader, SegmentPlace, Summary, SummaryEntry, pages_of,
@@ -47,6 +50,13 @@ enum SegmentUse {
     Free,
     /// Holds records of this generation. The segment is open, sealed or being reclaimed.
     Used(Generation),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    New,
+    Requeued,
+    Displaced,
 }
 
 /// The segment that records are appended to.
@@ -76,8 +86,9 @@ pub(super) struct Segments {
     ghosts: Ghosts,
     /// Each segment's worth of refetched ghosts frees one requeued segment.
     ghost_bytes: u64,
-    /// Which queue the current victim came from.
-    is_taken_from_new: bool,
+    pub(super) idleness: Idleness,
+    /// Why the current victim was taken.
+    turn: Turn,
     /// The space that reused data has demanded since startup. It determines the epoch.
     demand_bytes: u64,
     /// For each segment, the epoch in which it was sealed or had its last turn.
@@ -112,7 +123,8 @@ impl Segments {
             refetched_bytes: 0,
             ghosts: Ghosts::new(place.length, count as u32),
             ghost_bytes: 0,
-            is_taken_from_new: true,
+            idleness: Idleness::new(count, place.segment_bytes),
+            turn: Turn::New,
             demand_bytes: 0,
             epochs: vec![0; count],
             sealed_at: vec![0; count],
@@ -191,6 +203,7 @@ impl Segments {
         let highest = used.last().map_or(0, |(generation, _)| generation.0);
         self.next_generation = Generation(highest + u64::from(self.count()) + 1);
         self.new = used.into_iter().map(|(_, number)| number).collect();
+        self.new.iter().for_each(|segment| self.idleness.note_sealed(*segment));
     }
 
     /// Whether the open segment has room for a record.
@@ -221,6 +234,7 @@ impl Segments {
         self.seals += 1;
         self.sealed_at[open.number as usize] = self.seals;
         self.renew(open.number);
+        self.idleness.note_sealed(open.number);
         Some(open)
     }
 
@@ -240,21 +254,37 @@ impl Segments {
     /// Whether the next victim was already sealed when [`Segments::seals`] had this value.
     pub(super) fn oldest_precedes(&self, seals: u64) -> bool {
         let queue = if self.is_turn_of_requeued() { &self.requeued } else { &self.new };
-        queue.front().is_some_and(|&next| self.sealed_at[next as usize] <= seals)
+        let next = self.idleness.displaced().or(queue.front().copied());
+        next.is_some_and(|next| self.sealed_at[next as usize] <= seals)
     }
 
     /// Takes the next victim, which the caller must release or requeue.
     pub(super) fn take_oldest(&mut self) -> Option<u32> {
-        self.is_taken_from_new = !self.is_turn_of_requeued();
-        if self.is_taken_from_new {
+        let segment_bytes = u64::from(self.place.segment_bytes);
+        if let Some(segment) = self.idleness.displaced() {
+            self.turn = Turn::Displaced;
+            self.new.retain(|it| *it != segment);
+            self.requeued.retain(|it| *it != segment);
+            self.refetched_bytes = self.refetched_bytes.saturating_sub(segment_bytes);
+            return Some(segment);
+        }
+        if !self.is_turn_of_requeued() {
+            self.turn = Turn::New;
             return self.new.pop_front();
         }
-        let segment_bytes = u64::from(self.place.segment_bytes);
+        self.turn = Turn::Requeued;
         match self.refetched_bytes.checked_sub(segment_bytes) {
             Some(rest) => self.refetched_bytes = rest,
             None => self.demand_bytes += segment_bytes,
         }
         self.requeued.pop_front()
+    }
+
+    /// Ends and returns the round of the victim, if it was displaced. So if it is requeued, it is not
+    /// displaced again at once.
+    pub(super) fn end_displaced_round(&mut self, segment: u32) -> Option<u8> {
+        let is_still_idle = self.idleness.displaced() == Some(segment);
+        (self.turn == Turn::Displaced && is_still_idle).then(|| self.idleness.end_round(segment))
     }
 
     /// Moves a segment to the current epoch. Returns whether it was in an older one, so that its records lose a use.
@@ -287,7 +317,7 @@ impl Segments {
 
     /// Records that a block lost a record with the current victim.
     pub(super) fn note_evicted(&mut self, block: BlockId) {
-        if self.is_taken_from_new {
+        if self.turn == Turn::New {
             self.ghosts.add(block, self.seals);
         }
     }
@@ -297,7 +327,8 @@ impl Segments {
         assert!(!self.is_pinned(segment), "a segment is not reused under an operation");
         self.uses[segment as usize] = SegmentUse::Free;
         self.free.push_back(segment);
-        if !self.is_taken_from_new {
+        self.idleness.note_freed(segment);
+        if self.turn != Turn::New {
             self.ghost_bytes = self.ghost_bytes.saturating_sub(self.place.segment_bytes.into());
         }
     }

@@ -187,15 +187,25 @@ impl AreaSet {
     }
 
     /// As [`AreaStore::admits`] for area `number`, but by the policy of the hashed area, which has seen the block's
-    /// earlier fetches. What the policy declines may still be admitted on trial.
+    /// earlier fetches. What the policy declines may still be admitted on trial. What it accepts is declined if the area
+    /// is full of data that is read as often.
     pub fn admits(&self, number: usize, block: BlockId, bytes: ByteRange) -> bool {
-        let policy = &self.get(self.hashed(block)).0.admission;
-        let is_worth_it = policy.borrow_mut().admits(block, bytes);
-        let area = self.get(number);
+        // All areas keep the same time, because one measures an interval and another judges it.
+        for area in self.iter() {
+            area.0.segments.borrow_mut().idleness.note_fetched(bytes.len());
+        }
+        let (hashed, area) = (&self.get(self.hashed(block)).0, self.get(number));
+        let now = hashed.segments.borrow().idleness.now();
+        let refetches = hashed.refetches.as_ref();
+        let interval = refetches.and_then(|it| it.borrow_mut().note(block, bytes, now));
+        if !hashed.admission.borrow_mut().admits(block, bytes) {
+            return area.admits_if(area.0.admits_on_trial(bytes), bytes);
+        }
+        let is_worth_it = interval.is_none_or(|interval| area.0.make_way(interval, bytes.len()));
         if is_worth_it {
             area.0.note_refetched(block, bytes.len());
         }
-        area.admits_if(is_worth_it || area.0.admits_on_trial(bytes), bytes)
+        area.admits_if(is_worth_it, bytes)
     }
 
     /// Counts a read that memory has served as a use of the records that hold those bytes.

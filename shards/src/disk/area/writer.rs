@@ -382,7 +382,7 @@ impl Area {
         open.next_page += pages;
         let header_pages = header_pages as u16;
         let uses = offer.carried_uses.unwrap_or(0);
-        let run = Run { place, first_byte, data_bytes, header_pages, uses };
+        let run = Run { place, first_byte, data_bytes, header_pages, uses, round: 0 };
         debug_assert_eq!(run.pages(), pages, "a run knows its pages");
         batch.records.push(Gathered { run, header: Rc::new(header), share: offer.share });
         writer.unindexed += 1;

@@ -43,6 +43,8 @@ pub struct Run {
     pub header_pages: u16,
     /// A saturating count of reads, which reclaim decrements.
     pub uses: u8,
+    /// Its segment's round when it was last read, or zero.
+    pub round: u8,
 }
 
 impl Run {
@@ -206,9 +208,17 @@ impl DiskIndex {
     }
 
     /// Counts a read of a record.
-    pub fn note_use(&mut self, block: BlockId, place: Place) {
+    pub fn note_use(&mut self, block: BlockId, place: Place, round: u8) {
         if let Some(run) = self.run_mut(block, place) {
             run.uses = (run.uses + 1).min(USES_MAX);
+            run.round = round;
+        }
+    }
+
+    /// Takes all uses from a record, unless it was read in this round of its segment.
+    pub(crate) fn expire(&mut self, block: BlockId, place: Place, round: u8) {
+        if let Some(run) = self.run_mut(block, place).filter(|run| run.round != round) {
+            run.uses = 0;
         }
     }
 
@@ -333,6 +343,7 @@ mod tests {
             data_bytes: (last - first) * PAGE,
             header_pages: 1,
             uses: 0,
+            round: 0,
         }
     }
 
@@ -420,7 +431,7 @@ mod tests {
         index.insert(block(0), run(1, 0, 2));
         index.insert(block(0), run(2, 4, 6));
         for _ in 0..9 {
-            index.note_use(block(0), run(2, 4, 6).place);
+            index.note_use(block(0), run(2, 4, 6).place, 1);
         }
         let uses: Vec<u8> = index.runs(block(0)).iter().map(|run| run.uses).collect();
         assert_eq!(uses, [0, USES_MAX]);

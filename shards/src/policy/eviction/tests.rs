@@ -260,6 +260,66 @@ fn the_default_fetches_each_new_partition_once_however_many_came_before() {
     }
 }
 
+/// Reads each block once, and returns the percentage of misses.
+fn pass(cache: &mut Cache, numbers: impl IntoIterator<Item = u64>) -> usize {
+    let hits: Vec<bool> = numbers.into_iter().map(|number| cache.access(id(number), 1)).collect();
+    100 * hits.iter().filter(|is_hit| !**is_hit).count() / hits.len()
+}
+
+#[test]
+fn the_default_keeps_what_fits_of_a_repeated_scan_in_any_order() {
+    for (is_shuffled, is_full) in [(false, false), (false, true), (true, false), (true, true)] {
+        let (mut cache, mut rng) = (Cache::new(EvictionKind::DEFAULT, 200), Rng::from_seed(1));
+        if is_full {
+            pass(&mut cache, (1000..1240).flat_map(|number| [number; 4]));
+        }
+        let mut numbers: Vec<u64> = (0..300).collect();
+        let missed = [(); 12].map(|()| {
+            if is_shuffled {
+                rng.shuffle(&mut numbers);
+            }
+            pass(&mut cache, numbers.iter().copied())
+        });
+        assert!(missed[3..].iter().all(|it| *it <= 45), "{is_shuffled}, {is_full}: {missed:?}");
+    }
+}
+
+#[test]
+fn a_repeated_scan_gives_way_to_new_partitions_and_to_a_new_working_set() {
+    let mut cache = Cache::new(EvictionKind::DEFAULT, 200);
+    (0..4).for_each(|_| _ = pass(&mut cache, 0..300));
+    for first in [1000, 2000, 3000] {
+        assert_eq!([(); 2].map(|()| pass(&mut cache, first..first + 50)), [100, 0]);
+        assert!(pass(&mut cache, 0..300) < 70);
+    }
+    let missed = [(); 6].map(|()| pass(&mut cache, 5000..5150));
+    assert_eq!(missed[5], 0, "{missed:?}");
+}
+
+#[test]
+fn the_read_ahead_of_a_repeated_scan_stays_until_it_is_read() {
+    const AHEAD: u64 = 12;
+    let (mut policy, mut held) = (EvictionKind::DEFAULT.build(), BTreeMap::new());
+    let (mut unread, mut missed) = (std::collections::VecDeque::new(), 0);
+    for step in 0..150 * 10 {
+        let block = id(step % 150);
+        if let Some(place) = held.get(&block) {
+            policy.touch(*place);
+        } else {
+            if held.len() == 100 {
+                let victim = policy.evict_sparing(&|_| true, &|it| unread.contains(&it)).unwrap();
+                assert!(step < 150 * 3 || !unread.iter().any(|it| *it == victim), "step {step}");
+                held.remove(&victim);
+            }
+            held.insert(block, policy.insert(block, 1));
+            unread.push_back(block);
+            missed += u64::from(step >= 150 * 9);
+        }
+        unread.retain(|it| *it != id((step + 150 - AHEAD) % 150));
+    }
+    assert!(missed <= 50 + 2 * AHEAD, "{missed} of 150");
+}
+
 #[test]
 fn a_scan_in_growing_blocks_does_not_promote_itself() {
     let mut cache = Cache::new(EvictionKind::S3Fifo, 1000);

@@ -142,44 +142,124 @@ impl Oracle for Sieve {
     }
 }
 
+const SMALL: usize = 0;
+const MAIN: usize = 1;
+const DECLINED: usize = 2;
+
+#[derive(Clone, Copy)]
+struct History {
+    used_at: u64,
+    interval: u64,
+    has_returned: bool,
+}
+
 #[derive(Default)]
 struct S3Fifo {
-    small: Queue,
-    main: Queue,
+    queues: [Queue; 3],
+    /// Of every block that was ever held.
+    histories: BTreeMap<BlockId, History>,
     /// IDs in eviction order, and whether each entry is still valid.
     ghosts: Vec<(BlockId, bool)>,
+    hand: Option<BlockId>,
+    now: u64,
+    slack_bytes: u64,
 }
 
 impl S3Fifo {
-    fn evict_small(&mut self, keeps_a_third: bool, may_leave: MayLeave<'_>) -> Option<BlockId> {
-        for _ in 0..self.small.len() {
-            if keeps_a_third && 2 * weight_bytes(&self.small) < weight_bytes(&self.main) {
-                return None;
+    fn blocks(&self) -> usize {
+        self.queues.iter().map(Vec::len).sum()
+    }
+
+    fn third(&self) -> u64 {
+        self.queues.iter().map(weight_bytes).sum::<u64>().div_ceil(3)
+    }
+
+    fn declined_share(&self) -> u64 {
+        self.queues.iter().map(weight_bytes).sum::<u64>() / 32
+    }
+
+    fn after_in_main(&self, id: BlockId) -> Option<BlockId> {
+        self.queues[MAIN].iter().skip_while(|block| block.id != id).nth(1).map(|block| block.id)
+    }
+
+    /// Moves a block to the end of a queue, and takes some of its reads.
+    fn shift(&mut self, id: BlockId, to: usize, reads: u32) {
+        self.forget(id);
+        let block = self.queues.iter_mut().find_map(|queue| take(queue, id)).expect("it is held");
+        self.queues[to].push(Block { reads: block.reads.saturating_sub(reads), ..block });
+    }
+
+    fn yields(&self, id: BlockId, interval: u64) -> bool {
+        let own = self.histories[&id];
+        let idle = self.now - own.used_at;
+        idle > interval && (idle > 3 * interval || idle > 3 * own.interval)
+    }
+
+    fn makes_room(&mut self, interval: u64) -> bool {
+        let [small, _, declined] = self.queues.each_ref().map(weight_bytes);
+        let share = self.declined_share();
+        if small > self.third() + share || declined > share + self.slack_bytes {
+            return true;
+        }
+        while let Some(block) = self.queues[SMALL].first().filter(|block| block.reads > 0) {
+            self.shift(block.id, MAIN, 1);
+        }
+        let [of_small, of_main, _] = self.queues.each_ref().map(|it| it.first().map(|it| it.id));
+        let mut yielding = of_small.filter(|id| self.yields(*id, interval));
+        if let (None, Some(id)) = (yielding, self.hand.or(of_main)) {
+            self.hand = self.after_in_main(id);
+            yielding = self.yields(id, interval).then_some(id);
+        }
+        yielding.inspect(|id| self.shift(*id, DECLINED, 3)).is_some()
+    }
+
+    fn bury(&mut self, id: BlockId) -> BlockId {
+        self.ghosts.push((id, true));
+        self.ghosts.drain(..self.ghosts.len().saturating_sub(3 * self.blocks()));
+        self.remove(id);
+        id
+    }
+
+    fn evict_from(&mut self, queue: usize, least: u64, may_leave: MayLeave<'_>) -> Option<BlockId> {
+        for _ in 0..self.queues[queue].len() {
+            let Block { id, reads, .. } = self.queues[queue][0];
+            match (may_leave(id), reads) {
+                _ if weight_bytes(&self.queues[queue]) < least => return None,
+                (false, _) => self.shift(id, queue, 0),
+                (true, 1..) => self.shift(id, MAIN, 1),
+                (true, 0) => return Some(self.bury(id)),
             }
-            let block = self.small.remove(0);
-            if !may_leave(block.id) {
-                self.small.push(block);
-            } else if block.reads >= 1 {
-                self.main.push(Block { reads: block.reads - 1, ..block });
+        }
+        None
+    }
+
+    fn evict_declined(&mut self, may_leave: MayLeave<'_>) -> Option<BlockId> {
+        let mut spared = 0;
+        while spared < 16 {
+            let Block { id, reads, .. } = *self.queues[DECLINED].first()?;
+            let is_old = 3 * (self.now - self.histories[&id].used_at) >= self.blocks() as u64;
+            if reads > 0 {
+                self.shift(id, MAIN, 1);
+            } else if !is_old && weight_bytes(&self.queues[DECLINED]) <= self.declined_share() {
+                return None;
+            } else if may_leave(id) {
+                return Some(self.bury(id));
             } else {
-                self.take_ghost(block.id);
-                self.ghosts.push((block.id, true));
-                let surplus =
-                    self.ghosts.len().saturating_sub(self.small.len() + self.main.len() + 1);
-                self.ghosts.drain(..surplus);
-                return Some(block.id);
+                self.shift(id, DECLINED, 0);
+                spared += 1;
             }
         }
         None
     }
 
     fn evict_main(&mut self, may_leave: MayLeave<'_>) -> Option<BlockId> {
-        for _ in 0..4 * self.main.len() {
-            let block = self.main.remove(0);
-            if may_leave(block.id) && block.reads == 0 {
-                return Some(block.id);
+        for _ in 0..4 * self.queues[MAIN].len() {
+            let Block { id, reads, weight_bytes } = self.queues[MAIN][0];
+            if may_leave(id) && reads == 0 {
+                self.slack_bytes = self.third().min(self.slack_bytes + weight_bytes);
+                return Some(self.bury(id));
             }
-            self.main.push(Block { reads: block.reads.saturating_sub(1), ..block });
+            self.shift(id, MAIN, 1);
         }
         None
     }
@@ -192,26 +272,50 @@ impl S3Fifo {
 
 impl Oracle for S3Fifo {
     fn insert(&mut self, id: BlockId, weight_bytes: u64) {
-        let block = Block { id, weight_bytes, reads: 0 };
-        if self.take_ghost(id) { self.main.push(block) } else { self.small.push(block) }
+        self.now += 1;
+        let mut history = History { used_at: self.now, interval: 0, has_returned: false };
+        let mut queue = SMALL;
+        if self.take_ghost(id) {
+            let earlier = self.histories[&id];
+            history.interval = self.now - earlier.used_at;
+            history.has_returned = true;
+            if self.makes_room(history.interval) {
+                queue = MAIN;
+            } else if earlier.has_returned {
+                queue = DECLINED;
+                self.slack_bytes = self.slack_bytes.saturating_sub(weight_bytes.div_ceil(64));
+            }
+        }
+        self.histories.insert(id, history);
+        self.queues[queue].push(Block { id, weight_bytes, reads: 0 });
     }
 
     fn touch(&mut self, id: BlockId) {
-        let blocks = self.small.iter_mut().chain(&mut self.main);
-        blocks
-            .filter(|block| block.id == id)
-            .for_each(|block| block.reads = 3.min(block.reads + 1));
+        let block = self.queues.iter_mut().flatten().find(|block| block.id == id);
+        let reads = &mut block.expect("it is held").reads;
+        *reads = 3.min(*reads + 1);
+        let history = self.histories.get_mut(&id).expect("it is held");
+        history.interval = (self.now - history.used_at).max(history.interval / 2);
+        history.used_at = self.now;
+    }
+
+    fn forget(&mut self, id: BlockId) {
+        if self.hand == Some(id) {
+            self.hand = self.after_in_main(id);
+        }
     }
 
     fn evict(&mut self, may_leave: MayLeave<'_>) -> Option<BlockId> {
-        self.evict_small(true, may_leave)
+        self.evict_from(SMALL, self.third(), may_leave)
+            .or_else(|| self.evict_declined(may_leave))
             .or_else(|| self.evict_main(may_leave))
-            .or_else(|| self.evict_small(false, may_leave))
+            .or_else(|| self.evict_from(DECLINED, 0, may_leave))
+            .or_else(|| self.evict_from(SMALL, 0, may_leave))
             .or_else(|| self.evict_main(may_leave))
     }
 
     fn queues(&mut self) -> Vec<&mut Queue> {
-        vec![&mut self.small, &mut self.main]
+        self.queues.iter_mut().collect()
     }
 }
 
