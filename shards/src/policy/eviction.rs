@@ -3,7 +3,6 @@
 //! are deterministic: they use no randomness and no clock, so the same calls give the same victims.
 //!
 //! The default is S3-FIFO with a third of the memory for new blocks, because a lakehouse's newest data is its hottest.
-//! It also keeps what fits of a repeated scan.
 //! W-TinyLFU and SIEVE miss slightly less while popularity is stable. But W-TinyLFU rejects a new block on a tie, and
 //! SIEVE's hand moves closer to the newest block with each partition that it keeps, until the next partition is evicted
 //! before its second read. The other policies remain because they are documented values of `cache.eviction`.
