@@ -2,7 +2,8 @@
 //! never waits. A caller that has to wait gets a result that says so, and retries later.
 //!
 //! **Blocks and sectors.** A block is filled sector by sector and evicted whole. Each sector occupies one slot of the
-//! `arena`, and the `index` maps blocks to slots. A `fill` reserves all its slots before it starts.
+//! `arena`, and the `index` maps blocks to slots. A `fill` reserves all its slots before it starts. Small objects then
+//! move into a `pack`, a slot that they share.
 //!
 //! **Leases.** A read copies nothing: it returns [`Lease`]s, which are references to slots that any thread may hold. A
 //! slot is reused only after its last lease has returned, even if its block is evicted earlier. Leased memory is
@@ -36,6 +37,7 @@ use crate::store::arena::Arena;
 use config::Geometry;
 use fill::Fill;
 use index::{BlockNumber, Index};
+use pack::Packs;
 use policies::Policies;
 use repeats::Repeats;
 use scratch::Scratch;
@@ -46,6 +48,7 @@ mod batch;
 mod config;
 mod fill;
 mod index;
+mod pack;
 mod policies;
 mod protection;
 mod repeats;
@@ -59,6 +62,7 @@ pub use crate::sys::memory::Lease;
 pub use batch::take_send;
 pub use config::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX, StoreConfig};
 pub use fill::FillPermit;
+pub(crate) use pack::packed_bytes;
 
 /// The most leases that one read returns.
 pub(crate) const LEASES_PER_READ_MAX: usize = 16;
@@ -137,8 +141,10 @@ pub struct NoSpace;
 /// full, however few bytes it holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// The size of the arena.
+    /// The size of the arena, without the ceded slots.
     pub budget_bytes: u64,
+    /// Slots that have left the arena to pay for the tables of small objects.
+    pub ceded_bytes: u64,
     /// Sectors that can be read.
     pub held_bytes: u64,
     /// Reserved by fills that have not ended.
@@ -167,6 +173,7 @@ pub struct Store {
     geometry: Geometry,
     arena: Arena,
     index: Index,
+    packs: Packs,
     eviction: Policies,
     protections: Protections,
     repeats: Repeats,
@@ -195,6 +202,7 @@ impl Store {
             geometry,
             arena,
             index: Index::new(),
+            packs: Packs::default(),
             eviction: Policies::new(eviction),
             protections,
             repeats: Repeats::default(),
@@ -325,6 +333,8 @@ impl Store {
         for sector in sectors.contiguous_from(self.geometry.sector_at(at)) {
             let start = (at % sector_bytes) as usize;
             let filled = self.arena.filled(sector.slot);
+            let place = sectors.place_of(sector, filled.len() as u32);
+            let filled = &filled[place.start as usize..place.end as usize];
             let end = filled.len().min(start + (wanted.end - at) as usize);
             if start >= end {
                 break;
@@ -350,7 +360,8 @@ impl Store {
         let first = self.geometry.sector_at(wanted.start);
         let sectors = self.index.get(number).sectors.contiguous_from(first).take(count as usize);
         let leases = sectors.map_while(|sector| {
-            let is_whole = self.arena.filled_bytes(sector.slot) == sector_bytes;
+            let is_whole =
+                !sector.is_packed && self.arena.filled_bytes(sector.slot) == sector_bytes;
             is_whole.then(|| self.arena.lease(sector.slot, 0..sector_bytes, ReadKind::Large))?
         });
         leases.collect()
@@ -416,6 +427,7 @@ impl Store {
         let bytes = |slots: u32| u64::from(slots) * u64::from(self.geometry.sector_bytes);
         Usage {
             budget_bytes: bytes(slots.all()),
+            ceded_bytes: bytes(slots.ceded),
             held_bytes: bytes(slots.held),
             in_flight_bytes: bytes(slots.in_flight),
             detached_bytes: bytes(slots.detached),
@@ -424,7 +436,10 @@ impl Store {
             leased_bytes_max: bytes(self.arena.slots_leased_max(ReadKind::Small)),
             leased_bytes_large_max: bytes(self.arena.slots_leased_max(ReadKind::Large)),
             blocks: self.index.blocks() as u64,
-            index_bytes: self.index.memory_bytes(slots.held + slots.in_flight)
+            index_bytes: self
+                .index
+                .memory_bytes(slots.held + slots.in_flight + self.packs.blocks())
+                + self.packs.memory_bytes()
                 + self.arena.table_bytes()
                 + self.scratch.memory_bytes()
                 + self.protections.memory_bytes()
@@ -451,12 +466,13 @@ impl Store {
                 end = want.end.min(want.start + bytes_max.max(ZERO_COPY_READ_BYTES_MAX));
             }
             let start = (at % u64::from(sector_bytes)) as u32;
-            let filled = self.arena.filled_bytes(sector.slot);
-            let stop = filled.min(start.saturating_add((end - at) as u32));
+            let place = sectors.place_of(sector, self.arena.filled_bytes(sector.slot));
+            let stop = (place.end - place.start).min(start.saturating_add((end - at) as u32));
             if start >= stop {
                 return if sector.in_flight { Stop::InFlight } else { Stop::End };
             }
-            let Some(lease) = self.arena.lease(sector.slot, start..stop, kind) else {
+            let in_slot = place.start + start..place.start + stop;
+            let Some(lease) = self.arena.lease(sector.slot, in_slot, kind) else {
                 return Stop::LeaseLimit;
             };
             leases.push(lease);
@@ -506,7 +522,13 @@ impl Store {
         self.shares.remove(self.index.get_mut(number));
         self.index.unlink(number);
         let block = self.index.get_mut(number);
-        block.sectors.take_held(|slot| self.arena.give_back(slot));
+        let sector_bytes = self.geometry.sector_bytes;
+        let bytes = block.sectors.packed_bytes(sector_bytes);
+        block.sectors.take_held(|sector| {
+            if !sector.is_packed || self.packs.remove(sector.slot, number, bytes, sector_bytes) {
+                self.arena.give_back(sector.slot);
+            }
+        });
         if block.fills == 0 {
             self.index.vacate(number);
         }

@@ -41,7 +41,9 @@ impl Shard {
         if self.id.0 == 0 {
             self.counters.in_use(Resource::OriginBytes, self.origin.reserved_bytes());
         }
-        self.counters.in_use(Resource::IndexBytes, data.index_bytes + metadata.index_bytes);
+        // The limit of the tables does not include what the arena has ceded to them.
+        let index_bytes = data.index_bytes.saturating_sub(data.ceded_bytes) + metadata.index_bytes;
+        self.counters.in_use(Resource::IndexBytes, index_bytes);
         self.counters.in_use(Resource::LeasedBytes, data.leased_bytes + metadata.leased_bytes);
         self.counters.in_use(Resource::FillBytes, data.in_flight_bytes + metadata.in_flight_bytes);
         self.report_disk();

@@ -94,7 +94,11 @@ impl<'a> Player<'a> {
             leases_bytes_max: None,
             doorbell: Doorbell::unattached(),
         };
-        let store = |_| Store::new(config.clone(), policy.build());
+        let store = |_| {
+            let mut store = Store::new(config.clone(), policy.build())?;
+            store.enable_packing();
+            Ok(store)
+        };
         let stores = (0..shape.shards).map(store).collect::<std::io::Result<Vec<Store>>>();
         Ok(Player {
             shape,

@@ -9,6 +9,7 @@
 //! There are two limits: on the slots that are leased, and on the number of leases, which bounds that queue. A *room*
 //! is the unfilled rest of a slot, lent to one I/O operation to write into. It returns through the same queue.
 
+use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 
@@ -29,12 +30,14 @@ enum SlotUse {
     Free,
     /// Reserved by a fill that has not ended.
     InFlight,
-    /// Holds a sector of a block in the index.
+    /// Holds a sector of a block in the index, or is a pack.
     Held,
     /// In no block, but still leased or lent. It becomes free at the last return.
     Detached,
     /// Reserved for small reads from the device, and not part of the budget.
     Registered,
+    /// Its memory was given back to the system, and is no longer part of the budget.
+    Ceded,
 }
 
 /// The size of an arena, and its lease limits.
@@ -56,6 +59,7 @@ pub(crate) struct SlotCounts {
     pub(crate) detached: u32,
     /// These are also counted as in flight, held or detached, unless they are registered.
     pub(crate) leased: u32,
+    pub(crate) ceded: u32,
 }
 
 impl SlotCounts {
@@ -69,7 +73,7 @@ pub(crate) struct Arena {
     memory: SlotMemory,
     uses: Vec<SlotUse>,
     /// A stack, so that memory that was never needed is never touched.
-    free: Vec<SlotNumber>,
+    free: VecDeque<SlotNumber>,
     counts: SlotCounts,
     slots_leased_max: u32,
     /// Whether a slot or lease was released, or a fill's slot was kept, since the last call of `take_gain`.
@@ -98,7 +102,7 @@ impl Arena {
 
     /// Takes a free slot, and marks it as in flight.
     pub(crate) fn take(&mut self) -> Option<SlotNumber> {
-        let slot = self.free.pop()?;
+        let slot = self.free.pop_back()?;
         self.set_use(slot, SlotUse::InFlight);
         Some(slot)
     }
@@ -125,6 +129,33 @@ impl Arena {
     pub(crate) fn append(&mut self, slot: SlotNumber, bytes: &[u8]) {
         assert!(self.uses[slot.index()] == SlotUse::InFlight, "only a fill appends");
         self.memory.append(slot, bytes);
+    }
+
+    /// Appends a block to a pack, and returns its place there.
+    pub(crate) fn append_to_held(&mut self, slot: SlotNumber, bytes: &[u8]) -> Range<u32> {
+        assert!(self.uses[slot.index()] == SlotUse::Held, "a pack is held");
+        // The room through which its first block was filled may still be in the return queue.
+        self.take_back(slot);
+        let start = self.memory.filled_bytes(slot);
+        self.memory.append(slot, bytes);
+        start..self.memory.filled_bytes(slot)
+    }
+
+    /// Whether a slot is leased or lent, so that giving it back would not free it.
+    pub(crate) fn is_out(&self, slot: SlotNumber) -> bool {
+        self.memory.is_out(slot)
+    }
+
+    /// Gives the memory of a free slot back to the system for good, if possible that of one that was never used.
+    /// Returns false if none is free or the memory is locked.
+    pub(crate) fn cede(&mut self) -> bool {
+        let Some(&slot) = self.free.front() else { return false };
+        if self.memory.discard(slot).is_err() {
+            return false;
+        }
+        self.free.pop_front();
+        self.set_use(slot, SlotUse::Ceded);
+        true
     }
 
     /// Lends the unfilled rest of a slot in flight to one operation. Returns `None` if too many leases are outstanding.
@@ -268,7 +299,7 @@ impl Arena {
     fn free_slot(&mut self, slot: SlotNumber) {
         self.memory.clear(slot);
         self.set_use(slot, SlotUse::Free);
-        self.free.push(slot);
+        self.free.push_back(slot);
     }
 
     fn set_use(&mut self, slot: SlotNumber, after: SlotUse) {
@@ -283,6 +314,7 @@ impl Arena {
             SlotUse::InFlight => &mut self.counts.in_flight,
             SlotUse::Held => &mut self.counts.held,
             SlotUse::Detached => &mut self.counts.detached,
+            SlotUse::Ceded => &mut self.counts.ceded,
             SlotUse::Registered => unreachable!("a registered slot keeps its use"),
         }
     }

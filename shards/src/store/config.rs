@@ -15,7 +15,7 @@ const LEASES_MAX: usize = 16 << 10;
 
 /// The most memory outside the arena for each sector, reached when every block has one sector. It covers the index (a
 /// hash table that has just doubled, the block and its list of sectors), the policy's node and ghost, the slot's state,
-/// and a share of the table of protected blocks.
+/// and a share of the table of protected blocks. A packed block takes no more, with its share of the table of packs.
 pub const INDEX_BYTES_PER_SECTOR_MAX: u64 = 512;
 
 /// The minimum size of the tables: a policy's smallest sketch, and the first entries of lists.

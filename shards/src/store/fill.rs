@@ -99,7 +99,8 @@ impl Store {
         // Count the fill before making room, so that this block is not evicted.
         self.index.get_mut(block).fills += 1;
         self.charge_share(block, sectors.len());
-        if let Err(error) = self.make_room(sectors.len() as u32) {
+        let slots = sectors.len() as u32;
+        if let Err(error) = self.make_room(slots).and_then(|()| self.make_room_in_tables(slots)) {
             self.index.get_mut(block).fills -= 1;
             self.weigh_shared(block, 0);
             self.drop_if_unused(block);
@@ -255,7 +256,14 @@ impl Store {
             true => self.arena.keep(slot),
             false => self.arena.give_back(slot),
         });
-        let weight_bytes = kept as u64 * u64::from(self.geometry.sector_bytes);
+        if kept == 1 {
+            self.pack(fill.block);
+        }
+        let (block, sector_bytes) = (self.index.get_mut(fill.block), self.geometry.sector_bytes);
+        let weight_bytes = match block.sectors.packed_bytes(sector_bytes) {
+            0 => kept as u64 * u64::from(sector_bytes),
+            bytes => bytes.into(),
+        };
         match block.place {
             _ if kept == 0 => {}
             Some(place) => self.eviction.of(block).grow(place, weight_bytes),
@@ -276,11 +284,16 @@ impl Store {
         if counts.in_flight + slots > counts.all() / IN_FLIGHT_DIVISOR {
             return Err(NoSpace);
         }
+        self.free_slots(slots)
+    }
+
+    /// Repacks and evicts blocks until `slots` slots are free.
+    pub(super) fn free_slots(&mut self, slots: u32) -> Result<(), NoSpace> {
         if !self.has_room(slots) {
             self.arena.take_returns();
         }
         while !self.has_room(slots) {
-            if !self.evict() {
+            if !self.repack() && !self.evict() {
                 self.arena.take_returns_and_want_more();
                 let free = self.arena.counts().free;
                 return if free < slots { Err(NoSpace) } else { Ok(()) };

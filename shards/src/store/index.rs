@@ -2,7 +2,7 @@
 //! hit takes one hash lookup.
 //!
 //! A block has a number for as long as it is in the index or is being filled. A fill holds the number, so it survives
-//! the removal of the ID. There are never more blocks than slots, because each block has a sector.
+//! the removal of the ID. Each block has a sector, so only `pack` allows more blocks than slots.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -104,6 +104,11 @@ impl Index {
     /// The number of linked blocks.
     pub(super) fn blocks(&self) -> usize {
         self.numbers.len()
+    }
+
+    /// The blocks that are linked or still being filled.
+    pub(super) fn numbers_in_use(&self) -> u64 {
+        (self.blocks.len() - self.vacant.len()) as u64
     }
 
     pub(super) fn find(&self, id: BlockId) -> Option<BlockNumber> {

@@ -194,8 +194,9 @@ impl Store {
     pub(super) fn weigh_shared(&mut self, number: BlockNumber, more_sectors: usize) {
         let block = self.index.get(number);
         if block.share != ShareId::NONE {
-            let sectors = (block.sectors.len() + more_sectors) as u32;
-            self.shares.set_bytes(block, sectors * self.geometry.sector_bytes);
+            let sector_bytes = self.geometry.sector_bytes;
+            let bytes = block.sectors.bytes(sector_bytes) as u32;
+            self.shares.set_bytes(block, bytes + more_sectors as u32 * sector_bytes);
         }
     }
 
@@ -211,13 +212,11 @@ impl Store {
 
     /// Gives a block back to the store's policy, if it was set aside.
     fn return_to_policy(&mut self, number: BlockNumber) {
-        let sector_bytes = self.sector_bytes();
+        let sector_bytes = self.geometry.sector_bytes;
         let block = self.index.get_mut(number);
         if self.shares.take_back(block) {
-            let place = self
-                .eviction
-                .of(block)
-                .insert(block.id, block.sectors.held() as u64 * sector_bytes);
+            let place =
+                self.eviction.of(block).insert(block.id, block.sectors.held_bytes(sector_bytes));
             if block.was_reread {
                 self.eviction.of(block).touch(place);
             }

@@ -2,6 +2,7 @@
 //! `random` compares the store with a reference model.
 
 mod model;
+mod pack;
 mod policy;
 mod protection;
 mod random;

@@ -29,7 +29,7 @@ use mapping::Mapping;
 pub(crate) use pages::ArenaRange;
 
 /// A slot's index in the mapping.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct SlotNumber(u32);
 
 impl SlotNumber {

@@ -48,10 +48,11 @@ impl Sight {
         ];
         for (name, usage, arena_bytes, sector_bytes) in stores {
             let used = usage.held_bytes + usage.in_flight_bytes + usage.detached_bytes;
-            let is_within = used <= arena_bytes
+            let kept_bytes = arena_bytes - usage.ceded_bytes;
+            let is_within = used <= kept_bytes
                 && used + usage.free_bytes == usage.budget_bytes
                 && usage.leased_bytes <= usage.leased_bytes_max
-                && arena_bytes + usage.index_bytes <= with_tables(arena_bytes, sector_bytes);
+                && kept_bytes + usage.index_bytes <= with_tables(arena_bytes, sector_bytes);
             if !is_within {
                 return Some(format!("the {name} store is not within {arena_bytes}: {usage:?}"));
             }

@@ -7,7 +7,7 @@ use super::{Access, AccessKind, BLOCKS_MAX, Blocks, CacheShape, SIZE_FACTORS};
 use crate::disk::format::PAGE_BYTES;
 use crate::policy::eviction::{Eviction, Place};
 use crate::policy::protection::{Protection, Protections};
-use crate::store::BlockId;
+use crate::store::{BlockId, packed_bytes};
 
 /// The reads that a warmed block is credited with, once it has been read.
 const WARMED_CREDIT: u8 = 2;
@@ -118,6 +118,9 @@ impl Miniature {
             // A record has a header of one page.
             let page_bytes = PAGE_BYTES as u64;
             self.shape.bytes(pieces, block_length).next_multiple_of(page_bytes) + page_bytes
+        } else if let Some(bytes) = packed_bytes(block_length as u32, self.shape.piece_bytes as u32)
+        {
+            bytes.into()
         } else {
             u64::from(pieces.count_ones()) * self.shape.piece_bytes
         };

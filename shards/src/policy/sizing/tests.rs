@@ -115,6 +115,19 @@ fn a_miss_costs_whole_sectors_up_to_the_end_of_the_object() {
     assert_eq!(simulation.origin_bytes().first, (SECTOR + 10) as f64);
 }
 
+#[test]
+fn small_objects_share_sectors() {
+    let mut simulation = simulation(8 * SECTOR, EvictionKind::Lru);
+    let whole = ByteRange::new(0, SECTOR / 8);
+    for number in (0..60).chain(0..60) {
+        access(&mut simulation, Access::new(hash(number), whole, whole.end, AccessKind::Read));
+    }
+    assert_eq!(
+        simulation.origin_bytes().repeated.map(|it| it > 0.0),
+        [true, true, false, false, false]
+    );
+}
+
 /// With uniform reads, every policy hits as often as the cache's share of the data.
 #[test]
 fn a_sample_of_seven_terabytes_is_within_three_points_in_bounded_memory() {

@@ -1,4 +1,5 @@
-//! Manages the arena's pages in the two cases where the kernel keeps references to them.
+//! Manages the arena's pages: it gives those of unwanted slots back to the system, and handles the
+//! two cases where the kernel keeps references to pages.
 //!
 //! **Splicing.** A socket may hold a spliced page long after the lease has ended, and the kernel
 //! does not report when it lets go. So the pages of a *hot* slot, one that may have been spliced,
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use nilas_base::HashMap;
 
 use super::{Shared, SlotMemory, SlotNumber};
+use crate::sys::page::memory_page_bytes;
 
 /// Large copies after which a slot is hot. Replacing its pages costs about as much as ten copies.
 const HOT_COPIES_MIN: u8 = 12;
@@ -29,6 +31,8 @@ pub(super) struct Pages {
     spliceable_slots: usize,
     /// Slots below this index get no new huge pages.
     unmerged_slots: usize,
+    /// Nor do this many slots at the end.
+    unmerged_last_slots: usize,
     /// The huge pages that hot slots were allowed to keep, by number, and whether each is still
     /// unsplit.
     kept: HashMap<usize, bool>,
@@ -75,6 +79,7 @@ impl SlotMemory {
         self.pages.spliceable_slots = self.pages.spliceable_slots.min(first);
         // The kernel would count whole huge pages as locked memory.
         let _ = self.advise(first..self.slots.len(), libc::MADV_NOHUGEPAGE);
+        self.pages.unmerged_last_slots = count;
         let addresses = self.address(first)..self.address(self.slots.len());
         ArenaRange { addresses, _shared: Arc::clone(&self.shared) }
     }
@@ -107,6 +112,16 @@ impl SlotMemory {
         self.slots[slot.index()].large_copies = 0;
     }
 
+    /// Frees the pages of an empty slot that will not be used again. Fails if the memory is locked.
+    pub(crate) fn discard(&mut self, slot: SlotNumber) -> io::Result<()> {
+        // Only simulations have slots that share pages.
+        if !self.slot_bytes.is_multiple_of(memory_page_bytes()) {
+            return Ok(());
+        }
+        self.split_huge_page(slot);
+        self.replace_pages(slot)
+    }
+
     fn address(&self, slot: usize) -> usize {
         self.shared.mapping.base.addr().get() + slot * self.slot_bytes
     }
@@ -128,9 +143,13 @@ impl SlotMemory {
         let end = slot.index() + 1;
         // Advice on a part of a huge page splits it.
         let _ = self.advise(slot.index()..end, libc::MADV_COLD);
-        // Prevent it from being merged again. The advice covers all slots up to this one, because a
-        // process's number of mappings is limited.
-        if end > self.pages.unmerged_slots {
+        // Prevent it from being merged again. The advice extends a range at one end of the arena,
+        // because a process's number of mappings is limited.
+        let slots_from_here = self.slots.len() - slot.index();
+        if slots_from_here <= self.pages.unmerged_last_slots + 1 {
+            let _ = self.advise(slot.index()..end, libc::MADV_NOHUGEPAGE);
+            self.pages.unmerged_last_slots = self.pages.unmerged_last_slots.max(slots_from_here);
+        } else if end > self.pages.unmerged_slots {
             let _ = self.advise(self.pages.unmerged_slots..end, libc::MADV_NOHUGEPAGE);
             self.pages.unmerged_slots = end;
         }
@@ -139,7 +158,7 @@ impl SlotMemory {
     fn advise(&mut self, slots: Range<usize>, advice: libc::c_int) -> io::Result<()> {
         assert!(slots.start < slots.end && slots.end <= self.slots.len(), "the slots exist");
         // SAFETY: the range is within the mapping, and only `replace_pages` changes bytes, to which nothing refers.
-        // `enable_splicing` has shown that slots are whole pages.
+        // `enable_splicing` or `discard` has checked that slots are whole pages.
         crate::sys::socket::check(unsafe {
             let start = self.shared.mapping.base.add(slots.start * self.slot_bytes);
             libc::madvise(start.as_ptr().cast(), slots.len() * self.slot_bytes, advice)
@@ -181,5 +200,16 @@ mod tests {
         heat(&mut memory, 100);
         assert_eq!(heat(&mut memory, 200), (true, 201));
         assert_eq!(heat(&mut memory, 252), (false, 201));
+    }
+
+    #[test]
+    fn discarding_the_last_slots_leaves_the_others_their_bytes_and_huge_pages() {
+        let mut memory = SlotMemory::new(64, 64 << 10, 4, Doorbell::unattached()).unwrap();
+        memory.append(SlotNumber(60), &[7; 64 << 10]);
+        [63, 62, 61].into_iter().for_each(|slot| memory.discard(SlotNumber(slot)).unwrap());
+        assert_eq!(memory.pages.unmerged_slots, 0);
+        memory.discard(SlotNumber(59)).unwrap();
+        assert_eq!(memory.pages.unmerged_slots, 60);
+        assert!(memory.filled(SlotNumber(60)) == [7; 64 << 10]);
     }
 }

@@ -49,6 +49,7 @@ impl Plan {
             data: self.store(reactor, data.store_bytes, data_sector_bytes)?,
             metadata: self.store(reactor, metadata.store_bytes, metadata_sector_bytes)?,
         };
+        stores.data.enable_packing();
         if !devices.is_empty() {
             stores.data.enable_write_leases(data.disk.buffer_bytes);
         }
