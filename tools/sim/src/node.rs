@@ -289,10 +289,17 @@ pub(crate) fn with_tables(arena_bytes: u64, sector_bytes: u64) -> u64 {
 }
 
 /// The budget of which so many bytes are left for a store, beside its tables and those of its area on the device.
-fn with_area(store_bytes: u64, area_bytes: Option<u64>, sector_bytes: u64) -> u64 {
+fn with_area(
+    store_bytes: u64,
+    area_bytes: Option<u64>,
+    sector_bytes: u64,
+    mapping_bytes: u64,
+) -> u64 {
     let mut budget_bytes = store_bytes;
     loop {
-        let left = StoreBudget::new(budget_bytes, area_bytes.as_slice(), sector_bytes).store_bytes;
+        let left =
+            StoreBudget::new(budget_bytes, area_bytes.as_slice(), sector_bytes, mapping_bytes)
+                .store_bytes;
         if left == store_bytes {
             return budget_bytes;
         }
@@ -320,7 +327,8 @@ pub(crate) fn config(shape: &NodeShape) -> Config {
         shape.device.map(|device| segments(&device) * u64::from(device.segment_bytes))
     };
     let budget = |arena_bytes, area_bytes, sector_bytes| {
-        shards * with_area(with_tables(arena_bytes, sector_bytes), area_bytes, sector_bytes)
+        let store_bytes = with_tables(arena_bytes, sector_bytes);
+        shards * with_area(store_bytes, area_bytes, sector_bytes, shape.budget.mapping_bytes)
     };
     let (data, metadata) = (shape.budget.data_bytes, shape.budget.metadata_bytes);
     config.cache.data_bytes =

@@ -7,6 +7,8 @@ mod block_border;
 mod hot_object;
 #[path = "field_report/large_file.rs"]
 mod large_file;
+#[path = "field_report/small_objects.rs"]
+mod small_objects;
 
 use std::rc::Rc;
 use std::time::Duration;

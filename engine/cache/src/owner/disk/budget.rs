@@ -1,12 +1,19 @@
 //! Sizes the in-memory tables of the cache device. They come out of their store class's budget, so a device adds
 //! nothing to the node's memory. The index gets its worst-case size or what the budget can spare, whichever is less. If
 //! that is too little, the device caches less; the index does not grow.
+//!
+//! The worst case is a record for each sector, and one for each small object. An object without a mapping is fetched
+//! again anyway, so the memory for mappings bounds the number of those.
 
 /// A record takes at most 96 bytes of the index, whether or not it is its block's first. The eviction policy's history
 /// takes an eighth of the total.
 const INDEX_BYTES_PER_RECORD: u64 = 110;
 /// A record's size on the device beyond its data: one page.
 const RECORD_OVERHEAD_BYTES: u64 = 4 << 10;
+/// The index has room for a device full of objects of this size. Smaller ones take at least two thirds of their space.
+const SMALL_OBJECT_BYTES: u64 = 8 << 10;
+/// The memory of an idle mapping, with a key of 100 bytes and the usual headers.
+const MAPPING_BYTES: u64 = 300;
 /// The index gets at most the class's budget divided by this. The next divisor sizes the cache of record headers.
 const INDEX_DIVISOR: u64 = 4;
 const HEADER_DIVISOR: u64 = 32;
@@ -67,13 +74,21 @@ impl DiskBudget {
 
 impl StoreBudget {
     /// Divides a class's budget. `areas` are the sizes of its areas, of which it has none without a device.
-    pub fn new(budget_bytes: u64, areas: &[u64], sector_bytes: u64) -> StoreBudget {
+    /// `mapping_bytes` is the shard's memory for mappings, which is not part of this budget.
+    pub fn new(
+        budget_bytes: u64,
+        areas: &[u64],
+        sector_bytes: u64,
+        mapping_bytes: u64,
+    ) -> StoreBudget {
         if areas.is_empty() {
             return StoreBudget { store_bytes: budget_bytes, disk: DiskBudget::default() };
         }
         let (area_bytes, count) = (areas.iter().sum::<u64>(), areas.len() as u64);
         let buffer_bytes_min = BUFFER_BYTES_MIN.max(count * AREA_BUFFER_BYTES_MIN);
-        let records = area_bytes / (sector_bytes + RECORD_OVERHEAD_BYTES);
+        let records_of = |data_bytes: u64| area_bytes / (data_bytes + RECORD_OVERHEAD_BYTES);
+        let records = (records_of(sector_bytes) + mapping_bytes / MAPPING_BYTES)
+            .min(records_of(sector_bytes.min(SMALL_OBJECT_BYTES)));
         let needed = (records * INDEX_BYTES_PER_RECORD).max(TABLE_BYTES_MIN);
         let disk = DiskBudget {
             index_bytes: needed.min(budget_bytes / INDEX_DIVISOR),
@@ -92,19 +107,30 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+    const MAPPINGS: u64 = 128 * MIB;
 
     #[test]
     fn without_a_device_the_store_has_all() {
-        let budget = StoreBudget::new(100 * MIB, &[], 64 << 10);
+        let budget = StoreBudget::new(100 * MIB, &[], 64 << 10, MAPPINGS);
         assert_eq!(budget.store_bytes, 100 * MIB);
         assert_eq!(budget.disk.total_bytes(), 0);
     }
 
     #[test]
     fn a_terabyte_of_data_is_indexed_in_less_than_two_gigabytes() {
-        let budget = StoreBudget::new(8 << 30, &[1 << 40], 64 << 10);
+        let budget = StoreBudget::new(8 << 30, &[1 << 40], 64 << 10, MAPPINGS);
         assert!(budget.disk.index_bytes < 2_000_000_000, "{budget:?}");
         assert!(budget.store_bytes > 6 << 30, "{budget:?}");
+    }
+
+    #[test]
+    fn the_index_has_room_for_as_many_small_objects_as_the_device_and_the_mappings() {
+        let records = |area_bytes| {
+            let budget = StoreBudget::new(8 << 30, &[area_bytes], 64 << 10, 300 * 1_000_000);
+            budget.disk.index_bytes / INDEX_BYTES_PER_RECORD
+        };
+        assert_eq!(records((12 << 10) * 500_000), 500_000);
+        assert_eq!(records((68 << 10) * 500_000), 500_000 + 1_000_000);
     }
 
     proptest! {
@@ -113,7 +139,7 @@ mod tests {
             budget_mib in 32_u64..100_000,
             areas in prop::collection::vec((4 * MIB)..(1 << 44), 1..32),
         ) {
-            let StoreBudget { store_bytes, disk } = StoreBudget::new(budget_mib * MIB, &areas, 64 << 10);
+            let StoreBudget { store_bytes, disk } = StoreBudget::new(budget_mib * MIB, &areas, 64 << 10, MAPPINGS);
             let mut bytes = store_bytes + disk.unwritten_bytes() + disk.protection_bytes();
             for area in &areas {
                 let share = disk.share(areas.len(), *area, areas.iter().sum());
@@ -130,7 +156,7 @@ mod tests {
             is_metadata: bool,
         ) {
             let sector_bytes = if is_metadata { 4 << 10 } else { 64 << 10 };
-            let budget = StoreBudget::new(budget_mib * MIB, &[area_mib * MIB], sector_bytes);
+            let budget = StoreBudget::new(budget_mib * MIB, &[area_mib * MIB], sector_bytes, MAPPINGS);
             prop_assert!(budget.store_bytes + budget.disk.total_bytes() <= budget_mib * MIB);
             prop_assert!(budget.store_bytes >= budget_mib * MIB / 3);
         }

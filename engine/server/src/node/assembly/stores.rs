@@ -64,7 +64,8 @@ impl Plan {
         areas: impl Iterator<Item = &'a AreaPlace>,
     ) -> io::Result<StoreBudget> {
         let sizes: Vec<u64> = areas.map(|area| area.length).collect();
-        let budget = StoreBudget::new(budget_bytes, &sizes, sector_bytes);
+        let budget =
+            StoreBudget::new(budget_bytes, &sizes, sector_bytes, self.budgets.mapping_bytes);
         // The configuration is validated for one area.
         if sizes.len() > 1 && budget.store_bytes < 2 * self.geometry.block_bytes {
             return Err(io::Error::other(format!(
