@@ -216,6 +216,7 @@ impl CacheDevice {
                 place: device.superblock.place(kind, number).expect("each shard has each kind"),
                 queue: queue.clone(),
                 index_bytes_max: INDEX_BYTES,
+                small_index_bytes_max: 0,
                 header_bytes_max: HEADER_BYTES,
                 buffer_bytes_max: BUFFER_BYTES,
                 policies: AreaPolicies::default(),

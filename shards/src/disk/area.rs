@@ -85,6 +85,8 @@ pub struct AreaConfig {
     pub queue: IoQueue,
     /// Memory for the index and the policies. When it is full, the oldest records are evicted.
     pub index_bytes_max: u64,
+    /// Further memory for both, because of small objects. It does not lengthen the history of other data.
+    pub small_index_bytes_max: u64,
     /// Memory for cached record headers, in addition to what the index leaves unused. 0 disables
     /// the header cache.
     pub header_bytes_max: u64,
@@ -218,7 +220,9 @@ impl AreaStore {
         let AreaConfig { reactor, file, place, queue, .. } = config;
         let AreaConfig { index_bytes_max, header_bytes_max, policies, .. } = config;
         let policy_bytes_max = index_bytes_max / POLICY_DIVISOR;
-        let admission = policies.admission.build(policy_bytes_max);
+        let small_bytes_max = config.small_index_bytes_max;
+        let admission =
+            policies.admission.build(policy_bytes_max, small_bytes_max / POLICY_DIVISOR);
         let carry_over = policies.carry_over.build(policy_bytes_max);
         let policy_bytes = admission.memory_bytes() + carry_over.memory_bytes();
         AreaStore(Rc::new(Area {
@@ -226,7 +230,7 @@ impl AreaStore {
             file,
             place,
             queue,
-            index_bytes_max: index_bytes_max.saturating_sub(policy_bytes),
+            index_bytes_max: (index_bytes_max + small_bytes_max).saturating_sub(policy_bytes),
             index: RefCell::default(),
             admission: RefCell::new(admission),
             refetches: (policies.admission != AdmissionKind::Always)

@@ -31,11 +31,12 @@ named_kinds! {
 }
 
 impl AdmissionKind {
-    /// Creates a policy without history. It uses at most `bytes_max` of memory, or its minimum size if that is larger.
-    pub fn build(self, bytes_max: u64) -> Box<dyn Admission> {
+    /// Creates a policy without history. It uses at most `bytes_max` of memory, or its minimum size if that is larger,
+    /// and at most `small_bytes_max` more for small objects.
+    pub fn build(self, bytes_max: u64, small_bytes_max: u64) -> Box<dyn Admission> {
         match self {
             AdmissionKind::Always => Box::new(Always),
-            AdmissionKind::SecondTouch => Box::new(SecondTouch::within(bytes_max)),
+            AdmissionKind::SecondTouch => Box::new(SecondTouch::within(bytes_max, small_bytes_max)),
         }
     }
 }
@@ -57,33 +58,39 @@ impl Admission for Always {
 /// so there are a few false positives. They are rare for long ranges too, since most pieces of a range must be known.
 pub struct SecondTouch {
     sketch: Sketch,
+    /// For objects that are shorter than a piece, if that gives them a longer history. A device holds many more of them
+    /// than of pieces, so the other sketch would forget an epoch that fits before it has ended.
+    small: Option<Sketch>,
 }
 
 impl SecondTouch {
     /// Uses at most `bytes_max` of memory. With 16 bytes for each of `n` pieces, a piece is remembered for at least the
     /// next `2n` fetched pieces.
-    pub fn within(bytes_max: u64) -> SecondTouch {
-        SecondTouch { sketch: Sketch::within(bytes_max) }
+    pub fn within(bytes_max: u64, small_bytes_max: u64) -> SecondTouch {
+        let small = (small_bytes_max > bytes_max).then(|| Sketch::within(small_bytes_max));
+        SecondTouch { sketch: Sketch::within(bytes_max), small }
     }
 }
 
 impl Admission for SecondTouch {
     fn admits(&mut self, block: BlockId, bytes: ByteRange) -> bool {
         let pieces = bytes.start / PIECE_BYTES..bytes.end.div_ceil(PIECE_BYTES);
+        let sketch = self.small.as_mut().filter(|_| bytes.end < PIECE_BYTES);
+        let sketch = sketch.unwrap_or(&mut self.sketch);
         let (mut known, mut all) = (0, 0);
         for piece in pieces {
             let key = Key::of(block, piece);
-            known += u64::from(self.sketch.frequency(key) > 0);
+            known += u64::from(sketch.frequency(key) > 0);
             all += 1;
             // Count twice, because the next halving erases a count of one, however soon it comes.
-            self.sketch.count(key);
-            self.sketch.count(key);
+            sketch.count(key);
+            sketch.count(key);
         }
         known * 2 > all
     }
 
     fn memory_bytes(&self) -> u64 {
-        self.sketch.memory_bytes()
+        self.sketch.memory_bytes() + self.small.as_ref().map_or(0, Sketch::memory_bytes)
     }
 }
 
@@ -150,7 +157,7 @@ mod tests {
     fn admission_agrees_with_an_exact_history() {
         for kind in AdmissionKind::ALL {
             let (mut rng, mut history) = (Rng::from_seed(4), History::default());
-            let mut policy = kind.build(BYTES);
+            let mut policy = kind.build(BYTES, 0);
             let (mut strangers, mut mistaken) = (0, 0);
             for _ in 0..50_000 {
                 let (block, bytes) = draw(&mut rng);
@@ -174,7 +181,7 @@ mod tests {
     fn admission_is_deterministic() {
         for kind in AdmissionKind::ALL {
             let decisions = || {
-                let (mut rng, mut policy) = (Rng::from_seed(11), kind.build(BYTES));
+                let (mut rng, mut policy) = (Rng::from_seed(11), kind.build(BYTES, 0));
                 let mut next = || {
                     let (block, bytes) = draw(&mut rng);
                     policy.admits(block, bytes)
@@ -188,7 +195,7 @@ mod tests {
     #[test]
     fn memory_stays_within_the_budget() {
         for kind in AdmissionKind::ALL {
-            let (mut rng, mut policy) = (Rng::from_seed(2), kind.build(BYTES));
+            let (mut rng, mut policy) = (Rng::from_seed(2), kind.build(BYTES, 0));
             for _ in 0..20_000 {
                 let (block, bytes) = draw(&mut rng);
                 policy.admits(block, bytes);
@@ -200,7 +207,7 @@ mod tests {
     #[test]
     fn a_scan_is_admitted_only_on_its_second_pass() {
         let whole = ByteRange::new(0, PIECE_BYTES);
-        let mut policy = AdmissionKind::SecondTouch.build(16 << 10);
+        let mut policy = AdmissionKind::SecondTouch.build(16 << 10, 0);
         let mut admitted =
             || (0..1000).filter(|number| policy.admits(block(*number), whole)).count();
         assert!(admitted() < 30);
@@ -208,9 +215,22 @@ mod tests {
     }
 
     #[test]
+    fn small_objects_have_a_longer_history_of_their_own() {
+        let mut policy = AdmissionKind::SecondTouch.build(BYTES, 8 * BYTES);
+        let mut admitted = |count: u64, length: u64| {
+            let whole = ByteRange::new(0, length);
+            (0..count).filter(|number| policy.admits(block(*number), whole)).count() as u64
+        };
+        assert!(admitted(8 * PIECES, 8 << 10) < PIECES / 4);
+        admitted(100 * PIECES, PIECE_BYTES);
+        assert_eq!(admitted(8 * PIECES, 8 << 10), 8 * PIECES);
+        assert!(policy.memory_bytes() <= 9 * BYTES);
+    }
+
+    #[test]
     fn old_fetches_are_forgotten() {
         let whole = ByteRange::new(0, PIECE_BYTES);
-        let mut policy = AdmissionKind::SecondTouch.build(4 << 10);
+        let mut policy = AdmissionKind::SecondTouch.build(4 << 10, 0);
         let forgotten = (1..100).filter(|round: &u64| {
             for number in 1..2000 {
                 policy.admits(block(round * 10_000 + number), whole);
@@ -222,7 +242,7 @@ mod tests {
 
     #[test]
     fn pieces_of_a_block_are_tracked_separately() {
-        let mut policy = AdmissionKind::SecondTouch.build(BYTES);
+        let mut policy = AdmissionKind::SecondTouch.build(BYTES, 0);
         let mut admitted = || {
             let pieces = (0..32).map(|at| ByteRange::new(at * PIECE_BYTES, (at + 1) * PIECE_BYTES));
             pieces.filter(|piece| policy.admits(block(1), *piece)).count()

@@ -354,6 +354,7 @@ impl StoreRun {
             place: medium.place(),
             queue: IoQueue::default(),
             index_bytes_max: limits.index_bytes,
+            small_index_bytes_max: 0,
             header_bytes_max: limits.header_bytes,
             buffer_bytes_max: limits.buffer_bytes,
             policies: medium.policies.get(),

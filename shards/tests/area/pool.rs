@@ -56,6 +56,7 @@ impl Node {
                 place: share.as_ref().map_or(formatted, |share| share.nominal_place()),
                 queue: IoQueue::default(),
                 index_bytes_max: 1 << 20,
+                small_index_bytes_max: 0,
                 header_bytes_max: 1 << 20,
                 buffer_bytes_max: 1 << 20,
                 policies: AreaPolicies::default(),

@@ -102,6 +102,7 @@ impl DiskTier {
                     place,
                     queue: queues[device].clone(),
                     index_bytes_max: share.index_bytes,
+                    small_index_bytes_max: share.small_index_bytes,
                     header_bytes_max: share.header_bytes,
                     buffer_bytes_max: share.buffer_bytes,
                     policies,

@@ -30,7 +30,9 @@ const TABLE_BYTES_MIN: u64 = 64 << 10;
 /// Memory for the tables of one class's areas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskBudget {
+    /// The index of a device full of sectors, and what small objects need beyond that.
     pub index_bytes: u64,
+    pub small_index_bytes: u64,
     pub header_bytes: u64,
     pub buffer_bytes: u64,
 }
@@ -45,7 +47,7 @@ pub struct StoreBudget {
 
 impl DiskBudget {
     pub fn total_bytes(&self) -> u64 {
-        self.index_bytes + self.header_bytes + self.buffer_bytes
+        self.index_bytes + self.small_index_bytes + self.header_bytes + self.buffer_bytes
     }
 
     /// The share of one of `areas` areas, which has `bytes` of their `all_bytes`.
@@ -53,6 +55,7 @@ impl DiskBudget {
         let part = |of: u64| (u128::from(of) * u128::from(bytes) / u128::from(all_bytes)) as u64;
         DiskBudget {
             index_bytes: part(self.index_bytes),
+            small_index_bytes: part(self.small_index_bytes),
             header_bytes: part(
                 self.header_bytes - self.unwritten_bytes() - self.protection_bytes(),
             ),
@@ -89,9 +92,15 @@ impl StoreBudget {
         let records_of = |data_bytes: u64| area_bytes / (data_bytes + RECORD_OVERHEAD_BYTES);
         let records = (records_of(sector_bytes) + mapping_bytes / MAPPING_BYTES)
             .min(records_of(sector_bytes.min(SMALL_OBJECT_BYTES)));
-        let needed = (records * INDEX_BYTES_PER_RECORD).max(TABLE_BYTES_MIN);
+        let index_of = |records: u64| {
+            (records * INDEX_BYTES_PER_RECORD)
+                .max(TABLE_BYTES_MIN)
+                .min(budget_bytes / INDEX_DIVISOR)
+        };
+        let index_bytes = index_of(records_of(sector_bytes));
         let disk = DiskBudget {
-            index_bytes: needed.min(budget_bytes / INDEX_DIVISOR),
+            index_bytes,
+            small_index_bytes: index_of(records) - index_bytes,
             header_bytes: (budget_bytes / HEADER_DIVISOR).max(TABLE_BYTES_MIN),
             buffer_bytes: (budget_bytes / BUFFER_DIVISOR)
                 .clamp(buffer_bytes_min, count * BUFFER_BYTES_MAX),
@@ -119,7 +128,10 @@ mod tests {
     #[test]
     fn a_terabyte_of_data_is_indexed_in_less_than_two_gigabytes() {
         let budget = StoreBudget::new(8 << 30, &[1 << 40], 64 << 10, MAPPINGS);
-        assert!(budget.disk.index_bytes < 2_000_000_000, "{budget:?}");
+        assert!(
+            budget.disk.index_bytes + budget.disk.small_index_bytes < 2_000_000_000,
+            "{budget:?}"
+        );
         assert!(budget.store_bytes > 6 << 30, "{budget:?}");
     }
 
@@ -127,7 +139,7 @@ mod tests {
     fn the_index_has_room_for_as_many_small_objects_as_the_device_and_the_mappings() {
         let records = |area_bytes| {
             let budget = StoreBudget::new(8 << 30, &[area_bytes], 64 << 10, 300 * 1_000_000);
-            budget.disk.index_bytes / INDEX_BYTES_PER_RECORD
+            (budget.disk.index_bytes + budget.disk.small_index_bytes) / INDEX_BYTES_PER_RECORD
         };
         assert_eq!(records((12 << 10) * 500_000), 500_000);
         assert_eq!(records((68 << 10) * 500_000), 500_000 + 1_000_000);
