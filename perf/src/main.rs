@@ -44,7 +44,7 @@ enum Action {
     Harness(Harness),
     #[command(flatten)]
     Platform(PlatformCommand),
-    /// Measures a working day of Spark, Trino and DuckDB on a full cache, beside nginx's slice cache.
+    /// Measures a working day of query engines on a full cache, beside their own caches and nginx's.
     #[command(disable_help_flag = true)]
     Day {
         /// Passed on to `python -m lakehouse.day`.

@@ -389,15 +389,15 @@ def test_a_working_day_is_measured_against_every_target_and_its_trace_replayed(t
     trace, plot = tmp_path / "trace.csv", tmp_path / "day.svg"
     flags = [NODE, "--json", f"--record={tmp_path}"]
     day = json.loads(perf("day", "--scale=1", f"--trace={trace}", f"--plot={plot}", *flags, NILAS_PYTHON=sys.executable).stdout)
-    counted = [0.02, 0.02, 0.02, 1.3, 1.3, 4, 0.02, 0.02, 1.3]
-    assert [ratio["aim"] for ratio in day["ratios"]] == [*counted, 0.6, 0.8, 0.8, 0.8] * 2
+    counted = [*[0.02] * 4, 1.3, 1.3, 1.3, 4, *[0.02] * 5]
+    assert [ratio["aim"] for ratio in day["ratios"]] == [*counted, 0.02, 1.3, 0.5, 0.6, *[0.8] * 4, *[0.5] * 15] * 2
     fetched = {side: day["figures"][f"{side}/origin-mib"] for side in ("optimum", "memory", "device", "nginx", "direct")}
     assert min(fetched, key=fetched.get) == "optimum" and fetched["nginx"] < fetched["direct"]
-    assert len(xml.etree.ElementTree.parse(plot).findall(".//{*}polyline")) == 4
+    assert len(xml.etree.ElementTree.parse(plot).findall(".//{*}polyline")) == 6
     (record,) = tmp_path.glob("*-day.csv")
     assert all(f"# {ratio['name']}: {ratio['value']}\n" in record.read_text() for ratio in day["ratios"])
     replayed = json.loads(perf("day", f"--replay={trace}", *flags, NILAS_PYTHON=sys.executable).stdout)
-    assert [ratio["aim"] for ratio in replayed["ratios"]] == counted * 2
+    assert [ratio["aim"] for ratio in replayed["ratios"]] == [*counted, 1.3] * 2
     assert replayed["figures"]["optimum/origin-mib"] == fetched["optimum"]
 
 

@@ -3,7 +3,7 @@
 import io
 import secrets
 import uuid
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 import pyarrow
@@ -85,11 +85,24 @@ def equality_deletes(table: Any, keys: Sequence[str], rows: Rows, partition: Seq
     return parquet_file(table, arrow(table.schema().select(*keys), rows), partition, entry)
 
 
-def commit(table: Any, *files: Any, spec_id: int | None = None, files_per_manifest: int | None = None, asserts_parent: bool = False) -> int:
-    """Adds the files in one snapshot, and returns its ID. They belong to the current partition spec, or to `spec_id`."""
+def commit(
+    table: Any,
+    *files: Any,
+    removed: Collection[str] = (),
+    operation: Operation = Operation.OVERWRITE,
+    spec_id: int | None = None,
+    files_per_manifest: int | None = None,
+    asserts_parent: bool = False,
+) -> int:
+    """Adds the files in one snapshot, and returns its ID. They belong to the current partition spec, or to `spec_id`.
+
+    The same snapshot removes the files at the locations `removed`.
+    """
     snapshot_id, parent = secrets.randbits(62), table.current_snapshot()
     spec = table.spec() if spec_id is None else table.specs()[spec_id]
     manifests: list[ManifestFile] = list(parent.manifests(table.io)) if parent else []
+    if removed:
+        manifests = [_without(table, it, removed, snapshot_id) for it in manifests if it.has_added_files() or it.has_existing_files()]
     for is_data, writer_type in [(True, ManifestWriterV2), (False, _DeleteManifestWriter)]:
         own = [file for file in files if (file.content == DataFileContent.DATA) == is_data]
         step = files_per_manifest or max(len(own), 1)
@@ -110,7 +123,7 @@ def commit(table: Any, *files: Any, spec_id: int | None = None, files_per_manife
         "parent-snapshot-id": parent_id,
         "sequence-number": sequence,
         "manifest-list": location,
-        "summary": Summary(Operation.OVERWRITE, **counts),
+        "summary": Summary(operation, **counts),
         "schema-id": table.schema().schema_id,
     }
     reference = {"ref-name": "main", "type": "branch", "snapshot-id": snapshot_id}
@@ -119,3 +132,19 @@ def commit(table: Any, *files: Any, spec_id: int | None = None, files_per_manife
     table.catalog.commit_table(table, requirements, updates)
     table.refresh()
     return snapshot_id
+
+
+def _without(table: Any, manifest: ManifestFile, removed: Collection[str], snapshot_id: int) -> ManifestFile:
+    """The manifest itself, or a copy in which the removed files are marked as deleted."""
+    entries = manifest.fetch_manifest_entry(table.io)
+    if not any(entry.data_file.file_path in removed for entry in entries):
+        return manifest
+    writer_type = ManifestWriterV2 if manifest.content == ManifestContent.DATA else _DeleteManifestWriter
+    output = table.io.new_output(f"{table.location()}/metadata/{uuid.uuid4()}-m0.avro")
+    with writer_type(table.specs()[manifest.partition_spec_id], table.schema(), output, snapshot_id, "deflate") as writer:
+        for entry in entries:
+            if entry.data_file.file_path in removed:
+                writer.delete(entry)
+            else:
+                writer.existing(entry)
+    return writer.to_manifest_file()

@@ -123,15 +123,20 @@ def seaweed_catalog(seaweed: Seaweed, endpoint: Endpoint) -> str:
 
 def open_catalog(url: str, endpoint: Endpoint) -> str:
     """The same for a REST catalog without a login."""
-    catalog = {"connector.name": "iceberg", "iceberg.catalog.type": "rest", "iceberg.rest-catalog.uri": url}
-    return _properties({**catalog, "fs.native-s3.enabled": True, **_s3_settings("s3", endpoint)})
+    return open_rest_catalog(url) + _properties({"fs.native-s3.enabled": True, **_s3_settings("s3", endpoint)})
 
 
 def caching_catalog(seaweed: Seaweed, endpoint: Endpoint, folder: pathlib.Path, mebibytes: int) -> str:
-    """The same with Trino's file cache in `folder`. In this version that is Rubix, which needs the Hadoop S3 client."""
+    """The properties for SeaweedFS's catalog, with Trino's file cache in `folder`."""
+    return _rest_catalog(seaweed) + file_cache(endpoint, folder, mebibytes)
+
+
+def file_cache(endpoint: Endpoint, folder: pathlib.Path, mebibytes: int, block_bytes: int = 1 << 20) -> str:
+    """The properties for reading through the file cache. In this version that is Rubix, which needs the Hadoop S3 client."""
     (folder / "files").mkdir(parents=True)
     limit = f"<property><name>rubix.cache.max.size.mb</name><value>{mebibytes}</value></property>"
-    (folder / "rubix.xml").write_text(f"<configuration>{limit}</configuration>")
+    block = f"<property><name>rubix.cache.block.size</name><value>{block_bytes}</value></property>"
+    (folder / "rubix.xml").write_text(f"<configuration>{limit}{block}</configuration>")
     bookkeeper_port, data_transfer_port = free_ports(2)
     cache = {
         "hive.config.resources": folder / "rubix.xml",
@@ -142,7 +147,12 @@ def caching_catalog(seaweed: Seaweed, endpoint: Endpoint, folder: pathlib.Path, 
         "hive.cache.bookkeeper-port": bookkeeper_port,
         "hive.cache.data-transfer-port": data_transfer_port,
     }
-    return _rest_catalog(seaweed) + _properties({**cache, **_s3_settings("hive.s3", endpoint)})
+    return _properties({**cache, **_s3_settings("hive.s3", endpoint)})
+
+
+def open_rest_catalog(url: str) -> str:
+    """The properties for a REST catalog without a login, apart from those for its files."""
+    return _properties({"connector.name": "iceberg", "iceberg.catalog.type": "rest", "iceberg.rest-catalog.uri": url})
 
 
 def _rest_catalog(seaweed: Seaweed) -> str:

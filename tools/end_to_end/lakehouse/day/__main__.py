@@ -1,4 +1,4 @@
-"""Measures a working day of Spark, Trino and DuckDB on a full cache, beside direct reads and nginx's slice cache."""
+"""Measures a working day of query engines on a full cache, beside direct reads, their own caches and nginx's."""
 
 import argparse
 import importlib.metadata
@@ -6,10 +6,11 @@ import pathlib
 import sys
 
 from .. import node, programs, spark, trino
+from ..matrix import install
 from ..query_speed.report import add_output_flags, machine_facts
 from ..recorder import REPOSITORY
 from ..wave.run import build_recorder
-from . import output, replay, run, shares, sides, sizes, trace
+from . import engines, output, plan, replay, run, shares, sides, sizes, trace
 from .measures import Day
 
 SCALE = 3
@@ -20,6 +21,8 @@ def main() -> None:
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--scale", type=int, default=SCALE, metavar="N", help="the cache has N × 88 MiB (default: %(default)s)")
     mode.add_argument("--replay", type=pathlib.Path, metavar="TRACE", help="repeat a trace on the nodes, without the engines")
+    parser.add_argument("--engines", nargs="+", choices=plan.ENGINES, help="default: all")
+    parser.add_argument("--sides", nargs="+", choices=sides.CACHES, help="beside direct reads (default: all)")
     check = parser.add_mutually_exclusive_group()
     check.add_argument("--shares", action="store_true", help="with --replay: the dashboards' hit rate beside a long scan, with and without a share")
     check.add_argument("--sizes", action="store_true", help="with --replay: check the size estimate against runs at other sizes")
@@ -33,6 +36,10 @@ def main() -> None:
         parser.error("--scale must be at least 1")
     if (arguments.shares or arguments.sizes) and (not arguments.replay or arguments.trace or arguments.plot):
         parser.error("--shares and --sizes need --replay, and take neither --trace nor --plot")
+    if arguments.replay and (arguments.engines or arguments.sides):
+        parser.error("--replay takes neither --engines nor --sides")
+    if arguments.engines and not set(arguments.engines) & set(plan.CACHING_ENGINES):
+        parser.error(f"--engines needs one of {', '.join(plan.CACHING_ENGINES)}, which read first after a commit")
     node.SERVER = arguments.server_binary
     if not node.SERVER.is_file():
         parser.error(f"{node.SERVER} does not exist: cargo build --release --bin nilas-server")
@@ -56,8 +63,11 @@ def main() -> None:
             return
         day = Day(recorded, {side: replay.measure(recorded, side, arguments.eviction) for side in sides.NODES})
     else:
-        facts |= {"scale": arguments.scale, **install_engines()}
-        day = Day(*run.measure(arguments.scale, arguments.eviction))
+        chosen_engines = tuple(name for name in plan.ENGINES if name in (arguments.engines or plan.ENGINES))
+        chosen_caches = tuple(name for name in sides.CACHES if name in (arguments.sides or sides.CACHES))
+        options = plan.Options(arguments.scale, chosen_engines, chosen_caches, arguments.eviction)
+        facts |= {"scale": arguments.scale, **install_programs(options)}
+        day = run.measure(options)
     if arguments.trace:
         arguments.trace.write_text(day.trace.text())
     if arguments.plot:
@@ -65,17 +75,25 @@ def main() -> None:
     output.DayReport(facts, day).finish("day-replay" if arguments.replay else "day", arguments)
 
 
-def install_engines() -> dict[str, str]:
+def install_programs(options: plan.Options) -> dict[str, str]:
     """Installs what the day needs before it starts. Returns the engines' versions."""
     build_recorder()
+    versions = {plan.DUCKDB: importlib.metadata.version("duckdb")}
     try:
-        programs.debian("nginx", "nginx-light")
-        programs.conda(*trino.PACKAGE)
-        spark.install()
+        if sides.NGINX in options.caches:
+            programs.debian("nginx", "nginx-light")
+        if plan.CLICKHOUSE in options.engines:
+            folder = install.python_path(engines.CLICKHOUSE_PACKAGES)
+            versions[plan.CLICKHOUSE] = next(iter(importlib.metadata.distributions(name="chdb-core", path=[str(folder)]))).version
+        if plan.TRINO in options.engines:
+            programs.conda(*trino.PACKAGE)
+            versions[plan.TRINO] = trino.VERSION
+        if plan.SPARK in options.engines:
+            spark.install()
+            versions[plan.SPARK] = importlib.metadata.version("pyspark")
     except programs.Missing as missing:
         sys.exit(str(missing))
-    version = importlib.metadata.version
-    return {"duckdb": version("duckdb"), "trino": trino.VERSION, "spark": version("pyspark")}
+    return versions
 
 
 if __name__ == "__main__":

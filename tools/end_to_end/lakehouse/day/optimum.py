@@ -38,7 +38,7 @@ def origin_bytes(trace: Trace) -> list[int]:
 
 def _uses(trace: Trace, step: Step) -> Iterator[tuple[Sector, int]]:
     """Each sector that is uploaded or read, with the bytes that a miss costs."""
-    for file in step.added if step.kind == Kind.APPEND else ():
+    for file in step.added if step.kind == Kind.UPLOAD else ():
         for index in range(math.ceil(trace.files[file].length / SECTOR_BYTES)):
             yield (file, index), 0
     for read in step.reads:

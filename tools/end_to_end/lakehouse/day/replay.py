@@ -1,6 +1,7 @@
 """Repeats a trace on a real node, without engines, and counts the bytes that the node requests from the origin.
 
-The origin's files hold zeros, and a footer with the recorded layout. Reads come one after another.
+The origin's files hold zeros, and a footer with the recorded layout. Reads come one after another. So that the counts do
+not depend on the machine's speed, the node gets a hint after each commit, and the next read waits for its warming.
 """
 
 import contextlib
@@ -60,7 +61,7 @@ def measure(
             for read in step.reads:
                 reader.take(lake.paths[read.file], read, trace.files[read.file].length)
             if step.added and step.kind != Kind.LOAD:
-                lake.commit(step, cache.endpoint if step.kind == Kind.APPEND else None)
+                lake.commit(step, cache.endpoint if step.kind == Kind.UPLOAD else None)
                 cache.follow_commit(lake.metadata_locations)
             cache.settle()
             total_bytes = origin.requested_bytes(list(origin.requested))
@@ -95,7 +96,9 @@ class _Lake:
         name = self._files[step.added[0]].table
         added, removed = ([self._entry(number) for number in numbers] for numbers in (step.added, step.removed))
         table = self._tables[name]
-        self.metadata_locations[name] = table.commit(added, removed=removed, operation="replace" if removed else "append")
+        # A manifest lists either data files or delete files.
+        groups = [[it for it in added if it.content == content] for content in sorted({it.content for it in added})]
+        self.metadata_locations[name] = table.commit(*groups, removed=removed, operation=plan.OPERATIONS[step.kind])
         self._catalog.put_table(tables.NAMESPACE, name, table.metadata_location, table.metadata)
 
     def _write(self, number: int, upload_endpoint: Endpoint | None) -> None:
@@ -113,7 +116,8 @@ class _Lake:
     def _entry(self, number: int) -> handmade.File:
         file = self._files[number]
         # A trace has no row counts. With equal ones, a compaction adds no rows, or the node would take it for an overwrite.
-        return handmade.File(f"s3:/{self.paths[number]}", file.length, plan.GROUP_ROWS, partition=str(file.partition))
+        location, content = f"s3:/{self.paths[number]}", handmade.POSITION_DELETES if file.is_deletes else handmade.DATA
+        return handmade.File(location, file.length, plan.GROUP_ROWS, content=content, partition=str(file.partition))
 
 
 class _Reader:

@@ -1,7 +1,12 @@
-"""Runs the day with real engines. The sides take turns at every query, and the direct side's requests give the trace."""
+"""Runs the day with real engines. The direct side's requests give the trace.
 
+The sides share the tables' files, and take turns so that none competes with another for the cores. If they shared a
+catalog too, a later side would have more time to warm. So each side has a catalog of its own, which shows a commit only
+when that side's turn begins. From then to the end of the turn, nothing waits for the side's cache.
+"""
+
+import bisect
 import contextlib
-import itertools
 import pathlib
 import random
 import sys
@@ -9,122 +14,172 @@ import tempfile
 import time
 import urllib.parse
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 from .. import watch
 from ..recorder import Recorder
-from ..seaweed import Seaweed
-from . import plan, sides
-from .engines import Engines
+from ..scripted_catalog import ScriptedCatalog
+from ..seaweed import TABLE_BUCKET, Seaweed
+from . import engines, plan, sides
 from .lake import Lake
-from .measures import Cost, Costs
-from .trace import File, Kind, Read, Step, Trace
+from .measures import Cost, Day
+from .trace import File, Read, Step, Trace
 
-LATENCY_MS = 30
 REHEARSALS = 2
+CLOCK_PROBES = 10
 ANONYMOUS = {"name": "anonymous", "actions": ["Read"]}
 
+# A request that reached the origin, as `Recorder` reports it.
+Request = Mapping[str, Any]
 
-def measure(scale: int, eviction: str | None) -> tuple[Trace, Costs]:
+
+def measure(options: plan.Options) -> Day:
     with tempfile.TemporaryDirectory(prefix="nilas-day-") as folder, contextlib.ExitStack() as stack:
-        day = _Day(pathlib.Path(folder), stack, scale, eviction)
-        actions = list(plan.actions(scale))
-        for number, action in enumerate(actions, 1):
-            day.perform(action)
-            day.tell(f"step {number} of {len(actions)}: {action.kind} {action.engine}")
-        return day.finish()
+        run = _Run(options, pathlib.Path(folder), stack)
+        turns = list(plan.turns(options.engines))
+        for number, turn in enumerate(turns, 1):
+            run.perform(turn)
+            run.tell(f"turn {number} of {len(turns)}: {turn[0].kind} {turn[0].engine}")
+        return run.finish()
 
 
-class _Day:
-    def __init__(self, folder: pathlib.Path, stack: contextlib.ExitStack, scale: int, eviction: str | None) -> None:
-        self._started, self._chance = time.monotonic(), random.Random(1)
-        self._seaweed = Seaweed(folder / "seaweed", identities=[ANONYMOUS])
-        stack.callback(self._seaweed.stop)
-        self._lake = Lake(self._seaweed)
-        self._trace = Trace(plan.cache_bytes(scale), self._lake.files)
-        self._trace.steps.append(self._lake.load(plan.STALE, plan.STALE_DAYS, scale))
-        self._trace.steps.append(self._lake.load(plan.EVENTS, range(plan.TODAY[0]), scale))
+class _Log:
+    """One side's steps, and the requests that began during each: until the side's next step, whoever caused them.
+
+    Reading the proxy's record waits for the requests in flight, which would give a cache time to warm. So requests are
+    assigned to steps afterwards, by their times.
+    """
+
+    def __init__(self, proxy: Recorder) -> None:
+        self.proxy = proxy
+        self.starts: list[float] = []
+        self.seconds: list[float] = []
+        # When the proxy's clock started, on this process's clock. Each probe is late by its own duration.
+        s3, ends = proxy.endpoint.boto3(), []
+        for _ in range(CLOCK_PROBES):
+            s3.head_bucket(Bucket=TABLE_BUCKET)
+            ends.append(time.monotonic())
+        self._epoch = min(end - probe["start_ms"] / 1000 for end, probe in zip(ends, proxy.since(0), strict=True))
+
+    def begin_step(self) -> None:
+        self.starts.append(time.monotonic())
+        self.seconds.append(0)
+
+    def end_query(self) -> None:
+        self.seconds[-1] = time.monotonic() - self.starts[-1]
+
+    def requests(self) -> list[list[Request]]:
+        by_step: list[list[Request]] = [[] for _ in self.starts]
+        for request in self.proxy.since(0):
+            if number := bisect.bisect(self.starts, self._epoch + request["start_ms"] / 1000):
+                by_step[number - 1].append(request)
+        return by_step
+
+
+class _Run:
+    def __init__(self, options: plan.Options, folder: pathlib.Path, stack: contextlib.ExitStack) -> None:
+        self._options, self._started, self._chance = options, time.monotonic(), random.Random(1)
+        seaweed = Seaweed(folder / "seaweed", identities=[ANONYMOUS, *map(sides.origin_identity, options.engines)])
+        stack.callback(seaweed.stop)
+        self._lake = Lake(seaweed, options.group_rows)
+        self._trace = Trace(options.cache_bytes, self._lake.files)
+        self._trace.steps.append(self._lake.load(plan.STALE, plan.STALE_DAYS, options.scale))
+        self._trace.steps.append(self._lake.load(plan.EVENTS, range(plan.RECENT.stop), options.scale))
+        # By the number of a query's step.
+        self._needed: dict[int, dict[int, list[range]]] = {}
         self.tell("the tables are written")
-        # Each side has a proxy of its own in front of the origin, which adds the latency and records the requests.
-        self._proxies: dict[str, Recorder] = {}
+        self._catalogs: dict[str, ScriptedCatalog] = {}
+        self._logs: dict[str, _Log] = {}
         self._sides: dict[str, sides.Side] = {}
-        for name in (sides.DIRECT, sides.NGINX, *sides.NODES):
-            self._proxies[name] = Recorder(self._seaweed.endpoint, folder / name)
-            stack.callback(self._proxies[name].stop)
-            self._sides[name] = self._start_side(name, folder / name, stack, eviction)
-        self._engines = Engines(self._seaweed, {name: side.endpoint for name, side in self._sides.items()}, folder, stack)
+        for name in (sides.DIRECT, *options.caches):
+            self._catalogs[name] = stack.enter_context(ScriptedCatalog())
+            self._lake.publish(self._catalogs[name])
+            proxy = Recorder(seaweed.endpoint, folder / name)
+            stack.callback(proxy.stop)
+            self._logs[name] = _Log(proxy)
+            for _ in self._trace.steps:
+                self._logs[name].begin_step()
+            self._sides[name] = self._start_side(name, folder / name, stack)
+        self._engines = {name: self._start_engine(name, folder / name, stack) for name in (plan.BATCH, *options.engines)}
         self.tell("the engines have started")
-        for engine in plan.ENGINES * REHEARSALS:
+        for engine in options.engines * REHEARSALS:
             for name in self._sides:
-                self._engines.rows(engine, name, plan.REHEARSAL)
-        # By side, the place in its proxy's record at which each step began, and the seconds of its query.
-        self._marks = {name: [0] * len(self._trace.steps) for name in self._sides}
-        self._seconds = {name: [0.0] * len(self._trace.steps) for name in self._sides}
-        # By query, the rows that it has returned since the last append.
-        self._expected: dict[plan.Query, list[list[int]]] = {}
+                self._check(engine, name, plan.REHEARSAL, self._engines[engine].rows(name, plan.REHEARSAL))
 
     def tell(self, progress: str) -> None:
         print(f"{time.monotonic() - self._started:4.0f} s  {progress}", file=sys.stderr, flush=True)
 
-    def perform(self, action: plan.Action) -> None:
-        for side in self._sides.values():
-            side.settle()
-        if action.kind.is_counted and not self._trace.steps[-1].kind.is_counted:
+    def perform(self, turn: Sequence[plan.Action]) -> None:
+        if turn[0].kind.is_counted and not self._trace.steps[-1].kind.is_counted:
             for name, side in self._sides.items():
+                side.settle()
                 side.check_full()
-                self._proxies[name].set_latency(LATENCY_MS)
-        for name, proxy in self._proxies.items():
-            self._marks[name].append(proxy.mark())
-            self._seconds[name].append(0.0)
-        self._trace.steps.append(self._query(action, action.query) if action.query else self._commit(action.kind))
+                self._logs[name].proxy.set_latency(self._options.latency_ms)
+        for action in turn:
+            self._trace.steps.append(self._query_step(action, action.query) if action.query else self._lake.change(action.kind))
+        for name in self._chance.sample(list(self._sides), len(self._sides)):
+            self._sides[name].settle()
+            for action in turn:
+                self._act(name, action)
+            # This waits for the cache's requests in flight, which would take CPU time from the next side.
+            self._logs[name].proxy.mark()
 
-    def finish(self) -> tuple[Trace, Costs]:
-        """Whatever a cache has fetched until the next step begins counts for a step."""
-        costs: Costs = {}
-        for name, proxy in self._proxies.items():
-            records, marks = proxy.since(0), self._marks[name]
-            fetched = [sum(it["bytes_sent"] for it in records[start:end]) for start, end in itertools.pairwise([*marks, None])]
-            costs[name] = list(map(Cost, fetched, self._seconds[name]))
-        return self._trace, costs
+    def finish(self) -> Day:
+        costs = {name: self._costs(log) for name, log in self._logs.items()}
+        direct = self._logs[sides.DIRECT].requests()
+        for number, needed in self._needed.items():
+            gets = [(self._file_of(it), it["range"]) for it in direct[number] if it["method"] == "GET"]
+            self._trace.steps[number].reads = taken([(file, header) for file, header in gets if file is not None], self._lake.files, needed)
+        caching = [name for name in self._options.engines if name in plan.CACHING_ENGINES and sides.OWN in self._sides]
+        return Day(self._trace, costs, {name: self._engines[name].own_cache_held_bytes() for name in caching})
 
-    def _start_side(self, name: str, folder: pathlib.Path, stack: contextlib.ExitStack, eviction: str | None) -> sides.Side:
-        origin, cache_bytes = self._proxies[name].endpoint, self._trace.cache_bytes
-        if name == sides.DIRECT:
+    def _start_side(self, name: str, folder: pathlib.Path, stack: contextlib.ExitStack) -> sides.Side:
+        origin, options = self._logs[name].proxy.endpoint, self._options
+        if name in (sides.DIRECT, sides.OWN):
             return sides.Side(origin)
         if name == sides.NGINX:
-            return sides.SliceCache(origin, folder, cache_bytes, stack)
-        settings = sides.node_settings(name, folder, cache_bytes, eviction)
-        side = sides.Nilas(origin, folder, settings, watch.catalog_settings(self._seaweed))
+            return sides.SliceCache(origin, folder, options.cache_bytes, stack)
+        settings = sides.node_settings(name, folder, options.cache_bytes, options.eviction)
+        catalog = {"name": "lake", "url": self._catalogs[name].url}
+        side = sides.Nilas(origin, folder, settings, catalog, options.engines if name == sides.IDENTITIES else ())
         stack.callback(side.node.stop)
-        side.follow_commit(self._lake.metadata_locations)
+        watch.wait_until_warm(side.node, self._lake.metadata_locations)
         return side
 
-    def _query(self, action: plan.Action, query: plan.Query) -> Step:
-        for name in self._chance.sample(list(self._sides), len(self._sides)):
-            started = time.monotonic()
-            rows = self._engines.rows(action.engine, name, query)
-            self._seconds[name][-1] = time.monotonic() - started
-            if not rows or rows != self._expected.setdefault(query, rows):
-                sys.exit(f"{action.engine} returned {rows} on the side {name}, and not {self._expected.get(query)}: {query.sql}")
-            # This waits for the cache's requests in flight, which would take CPU time from the next side.
-            self._proxies[name].mark()
-        needed = self._lake.needed_chunks(query)
-        records = self._proxies[sides.DIRECT].since(self._marks[sides.DIRECT][-1])
-        gets = [(urllib.parse.unquote(it["path"]), it["range"]) for it in records if it["method"] == "GET"]
-        numbers = self._lake.numbers
-        reads = taken([(numbers[path], header) for path, header in gets if path in numbers], self._lake.files, needed)
-        return Step(action.kind, action.engine, sum(len(chunk) for chunks in needed.values() for chunk in chunks), reads)
+    def _start_engine(self, name: str, folder: pathlib.Path, stack: contextlib.ExitStack) -> engines.Engine:
+        folder.mkdir()
+        places = {side: engines.Place(self._catalogs[side].url, it.endpoint_of(name)) for side, it in self._sides.items()}
+        return engines.BY_NAME[name](engines.Setup(places, folder, self._options.cache_bytes + sides.METADATA_BYTES, stack))
 
-    def _commit(self, kind: Kind) -> Step:
-        if kind == Kind.APPEND:
-            step = self._lake.append(side.upload_endpoint for side in self._sides.values())
-            self._expected.clear()
+    def _query_step(self, action: plan.Action, query: plan.Query) -> Step:
+        needed = self._needed[len(self._trace.steps)] = self._lake.needed_chunks(query)
+        return Step(action.kind, action.engine, sum(len(chunk) for chunks in needed.values() for chunk in chunks))
+
+    def _act(self, side: str, action: plan.Action) -> None:
+        self._logs[side].begin_step()
+        if action.query:
+            rows = self._engines[action.engine].rows(side, action.query)
+            self._logs[side].end_query()
+            self._check(action.engine, side, action.query, rows)
         else:
-            self._engines.compact_today()
-            step = self._lake.last_commit(plan.EVENTS, kind)
-        assert step.added, f"the {kind} has committed nothing"
-        for side in self._sides.values():
-            side.follow_commit({plan.EVENTS: self._lake.metadata_locations[plan.EVENTS]})
-        return step
+            self._lake.publish(self._catalogs[side])
+            time.sleep(self._options.delay_seconds)
+
+    def _check(self, engine: str, side: str, query: plan.Query, rows: list[list[int]]) -> None:
+        if rows != (expected := self._lake.expected_rows(query)):
+            sys.exit(f"{engine} returned {rows} on the side {side}, and not {expected}: {query.sql(query.table)}")
+
+    def _costs(self, log: _Log) -> list[Cost]:
+        costs = []
+        added: list[int] = []
+        for step, requests, seconds in zip(self._trace.steps, log.requests(), log.seconds, strict=True):
+            added = step.added or added
+            new_bytes = sum(it["bytes_sent"] for it in requests if self._file_of(it) in added)
+            costs.append(Cost(sum(it["bytes_sent"] for it in requests), seconds, len(requests), new_bytes))
+        return costs
+
+    def _file_of(self, request: Request) -> int | None:
+        return self._lake.numbers.get(urllib.parse.unquote(request["path"]))
 
 
 def taken(requests: Sequence[tuple[int, str | None]], files: Sequence[File], needed: Mapping[int, Sequence[range]]) -> list[Read]:

@@ -1,11 +1,11 @@
-"""The ways of reading: directly, through nginx's slice cache, and through a node with memory alone or with a device."""
+"""The ways of reading: directly, with each engine's own cache, through nginx's slice cache, and through a node."""
 
 import contextlib
 import dataclasses
 import getpass
 import os
 import pathlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from .. import device, programs, watch
@@ -15,14 +15,17 @@ from ..large_node.testbed import MIB, metric
 from ..node import Node
 from ..process import Child, accepts, free_ports
 
-DIRECT, NGINX, MEMORY, DEVICE = "direct", "nginx", "memory", "device"
+DIRECT, OWN, NGINX, MEMORY, DEVICE, IDENTITIES = "direct", "own", "nginx", "memory", "device", "identities"
+CACHES = (OWN, NGINX, MEMORY, DEVICE, IDENTITIES)
+# The sides that have targets. `IDENTITIES` is `MEMORY` with an origin identity for each engine.
 NODES = (MEMORY, DEVICE)
-# A node has this memory for metadata and footers beside its data, so nginx gets it on top.
+# A node has this memory for metadata and footers beside its data, so the other caches get it on top.
 METADATA_BYTES = 16 * MIB
 # A device keeps two segments free, and nginx evicts below its limit.
 FULL_SHARE_MIN = 0.8
 NGINX_EXCESS_MAX = 1.1
 WAIT_SECONDS_MAX = 300
+ENGINE_SECRET = "engine-secret-4b2e"
 # Java's SDK signs the Range header, which slicing changes, so nginx reads anonymously.
 NGINX_SETTINGS = """
 daemon off; user {user}; worker_processes 1; pid {folder}/pid; error_log stderr;
@@ -47,24 +50,22 @@ http {{
 
 
 class Side:
-    """Direct reads. The caches derive from it."""
+    """Requests go straight to the origin. The shared caches derive from it."""
 
     def __init__(self, origin: Endpoint) -> None:
-        self.endpoint = self.upload_endpoint = origin
+        self.endpoint = origin
+
+    def endpoint_of(self, engine: str) -> Endpoint:
+        return self.endpoint
 
     def settle(self) -> None:
         """Waits for the work that the cache does after a query."""
-
-    def follow_commit(self, metadata_locations: Mapping[str, str]) -> None:
-        """Waits for the work that the cache does after a commit."""
 
     def check_full(self) -> None:
         """Fails unless the cache is full."""
 
 
 class SliceCache(Side):
-    """It cannot cache uploads, so they bypass it."""
-
     def __init__(self, origin: Endpoint, folder: pathlib.Path, cache_bytes: int, stack: contextlib.ExitStack) -> None:
         super().__init__(origin)
         self.endpoint = dataclasses.replace(origin, port=free_ports(1)[0])
@@ -91,16 +92,32 @@ class SliceCache(Side):
 
 
 class Nilas(Side):
-    """A node with one shard. Apart from `settings`, it has the defaults."""
+    """A node with one shard. Apart from `settings`, it has the defaults.
 
-    def __init__(self, origin: Endpoint, folder: pathlib.Path, settings: Mapping[str, Any], catalog: Mapping[str, Any]) -> None:
-        self.node = Node(origin, folder, settings, shards=1, catalogs=[catalog])
-        self.endpoint = self.upload_endpoint = self.node.endpoint
+    The engines in `identities` read with the key that `origin_identity` gives them, and all others as the node.
+    """
+
+    def __init__(
+        self,
+        origin: Endpoint,
+        folder: pathlib.Path,
+        settings: Mapping[str, Any],
+        catalog: Mapping[str, Any],
+        identities: Sequence[str] = (),
+    ) -> None:
+        secrets = {"secret_key": ENGINE_SECRET, "origin_secret_key": ENGINE_SECRET}
+        clients = [{"access_key": engine, "origin_access_key": f"origin-{engine}", **secrets} for engine in identities]
+        self.node = Node(origin, folder, settings, shards=1, clients=clients, catalogs=[catalog])
+        self.endpoint, self._identities = self.node.endpoint, identities
         self._has_device = "disk.path" in settings
         if self._has_device:
             until("the device is ready", lambda: device.is_recovered(self.node), WAIT_SECONDS_MAX)
 
+    def endpoint_of(self, engine: str) -> Endpoint:
+        return Endpoint(self.endpoint.port, engine, ENGINE_SECRET) if engine in self._identities else self.endpoint
+
     def follow_commit(self, metadata_locations: Mapping[str, str]) -> None:
+        """For a replay: gives the node a hint, and waits for its warming."""
         for table in metadata_locations:
             watch.hint_at(self.node, table)
         watch.wait_until_warm(self.node, metadata_locations)
@@ -110,6 +127,11 @@ class Nilas(Side):
         label = '{resource="disk_data",shard="0"}' if self._has_device else '{resource="data",shard="0"}'
         used, ceiling = (metric(self.node, f"nilas_{name}_bytes{label}") for name in ("used", "ceiling"))
         assert used >= FULL_SHARE_MIN * ceiling, f"the node's cache is not full: {used:.0f} of {ceiling:.0f} bytes"
+
+
+def origin_identity(engine: str) -> dict[str, Any]:
+    """An engine's key, as SeaweedFS's configuration has it."""
+    return {"name": engine, "credentials": [{"accessKey": f"origin-{engine}", "secretKey": ENGINE_SECRET}], "actions": ["Read"]}
 
 
 def node_settings(side: str, folder: pathlib.Path, cache_bytes: int, eviction: str | None) -> dict[str, Any]:

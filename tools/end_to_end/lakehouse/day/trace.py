@@ -1,4 +1,4 @@
-"""The trace of a day: its Parquet files, and each step's reads, uploads and commits. Metadata requests are left out.
+"""The trace of a day: its Parquet files, and each step's reads and commits. Metadata requests are left out.
 
 The text has one record on each line, and `#` starts a comment. Ranges exclude their end.
 
@@ -6,10 +6,10 @@ The text has one record on each line, and `#` starts a comment. Ranges exclude t
     file,TABLE,PARTITION,LENGTH,FOOTER_START,CHUNKS     files are numbered from 0; a chunk is START+LENGTH
     step,KIND,ENGINE,COLUMN_BYTES                       the following records belong to this step
     read,FILE,LENGTH,START,END,TAKEN                    END is empty for `Range: bytes=START-`
-    add,FILE                                            an append uploads the file through the cache first
+    add,FILE                                            in an `upload` step, the file is written through the cache
     remove,FILE
 
-The files of a step are added and removed in one commit, and the next step waits until the cache has finished warming.
+The files of a step are added and removed in one commit. A file without chunks holds position deletes.
 perf/src/replay/format.rs takes the reads from this format too.
 """
 
@@ -27,10 +27,18 @@ class Kind(enum.StrEnum):
     # The first run of a report, and a further one.
     REPORT = "report"
     REPEAT = "repeat"
+    # A refresh of the dashboard, and its immediate repeat.
     DASHBOARD = "dashboard"
+    AGAIN = "again"
     SCAN = "scan"
+    # Commits whose writers bypass the caches.
+    PARTITION = "partition"
     APPEND = "append"
+    UPSERT = "upsert"
+    MERGE = "merge"
     COMPACTION = "compaction"
+    # An append whose file is written through the cache. Only a replay does that.
+    UPLOAD = "upload"
 
     @property
     def is_counted(self) -> bool:
@@ -45,6 +53,10 @@ class File:
     footer_start: int
     # Row group after row group.
     chunks: tuple[range, ...]
+
+    @property
+    def is_deletes(self) -> bool:
+        return not self.chunks
 
 
 @dataclasses.dataclass(frozen=True)
