@@ -227,11 +227,6 @@ impl Cluster {
         lock(&self.hint_receiver).take()
     }
 
-    /// The number of live members, this node included.
-    pub fn member_count(&self) -> usize {
-        self.view().entries.len()
-    }
-
     pub(crate) fn advance(&self, state: MemberState) {
         self.update(|membership| membership.advance(state, self.clock.wall()));
     }

@@ -124,7 +124,7 @@ impl Catalogs {
 
     /// The number of nodes that watch these catalogs together.
     pub(crate) fn member_count(&self) -> usize {
-        self.cluster.get().map_or(1, Cluster::member_count)
+        self.cluster.get().map_or(1, |cluster| cluster.live_members().len().max(1))
     }
 
     /// Exchanges hints with the members of `cluster` from now on. Only the first call has an effect.
