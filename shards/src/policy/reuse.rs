@@ -37,6 +37,11 @@ impl Reuse {
         *self = Reuse::new(now, self.idle_time(now).max(self.interval / 2));
     }
 
+    /// Raises its interval to one that it is known to need.
+    pub(crate) fn allow(&mut self, interval: u32) {
+        self.interval = self.interval.max(interval);
+    }
+
     /// Whether this data should make room for data that has returned after `interval`. It must have been idle for all
     /// of that time, and be overdue by either interval. Its own lets a working set that has been abandoned go at once.
     pub(crate) fn yields_to(self, interval: u32, now: u32) -> bool {

@@ -5,6 +5,9 @@
 //! A few hot records must not make a whole segment look busy. So a segment counts as used only
 //! when half of it has been read. That ends its *round*. Each record holds the number of the round
 //! of its last read, and so counts once in a round.
+//!
+//! A refetch is compared with the idlest of all segments. In a shuffled scan, some segment is always
+//! late by its own last intervals, so those are raised to the interval of the refetches.
 
 use crate::policy::admission::PIECE_BYTES;
 use crate::policy::reuse::Reuse;
@@ -37,12 +40,23 @@ pub(super) struct Idleness {
     idlest: Option<u32>,
     /// Admitted bytes to which that segment has yielded.
     displacing_bytes: u64,
+    /// The interval of the last refetch. It fades while segments are read and nothing is refetched.
+    refetch_interval: u32,
+    /// The interval of the last refetch that was admitted to the open segment.
+    open_interval: u32,
 }
 
 impl Idleness {
     pub(super) fn new(count: usize, segment_bytes: u32) -> Idleness {
-        let segments = vec![Activity::UNUSED; count];
-        Idleness { segments, segment_bytes, now: 0, idlest: None, displacing_bytes: 0 }
+        Idleness {
+            segments: vec![Activity::UNUSED; count],
+            segment_bytes,
+            now: 0,
+            idlest: None,
+            displacing_bytes: 0,
+            refetch_interval: 0,
+            open_interval: 0,
+        }
     }
 
     pub(super) fn now(&self) -> u32 {
@@ -54,7 +68,8 @@ impl Idleness {
     }
 
     pub(super) fn note_sealed(&mut self, segment: u32) {
-        self.segments[segment as usize].reuse = Some(Reuse::new(self.now, 0));
+        let interval = std::mem::take(&mut self.open_interval);
+        self.segments[segment as usize].reuse = Some(Reuse::new(self.now, interval));
     }
 
     pub(super) fn note_freed(&mut self, segment: u32) {
@@ -80,9 +95,11 @@ impl Idleness {
     /// Counts the segment as used now, and returns the round that has ended.
     pub(super) fn end_round(&mut self, segment: u32) -> u8 {
         self.forget_if_idlest(segment);
+        self.refetch_interval -= self.refetch_interval.div_ceil(self.segments.len() as u32);
         let activity = &mut self.segments[segment as usize];
         if let Some(reuse) = &mut activity.reuse {
             reuse.note_use(self.now);
+            reuse.allow(self.refetch_interval);
         }
         activity.read_bytes = 0;
         let next = activity.round.checked_add(1).unwrap_or(FIRST_ROUND);
@@ -91,13 +108,15 @@ impl Idleness {
 
     /// Whether the idlest segment yields to bytes that were fetched again after `interval`.
     pub(super) fn make_way(&mut self, interval: u32, bytes: u64) -> bool {
+        self.refetch_interval = interval;
         self.idlest = self.idlest.or_else(|| self.find_idlest());
         let reuse = self.idlest.and_then(|segment| self.segments[segment as usize].reuse);
         if reuse.is_some_and(|reuse| !reuse.yields_to(interval, self.now)) {
             return false;
         }
+        self.open_interval = interval;
         let area_bytes = self.segments.len() as u64 * u64::from(self.segment_bytes);
-        if u64::from(interval) * PIECE_BYTES >= area_bytes / DISPLACING_DIVISOR && knob("FORCE") {
+        if u64::from(interval) * PIECE_BYTES >= area_bytes / DISPLACING_DIVISOR {
             self.displacing_bytes += bytes;
         }
         true
@@ -121,10 +140,6 @@ impl Idleness {
         }
     }
 }
-
-pub(super) fn knob(name: &str) -> bool {
-    std::env::var_os(format!("/FITS_NO_{name}").trim_start_matches('/')).is_none()
-} // KNOB
 
 #[cfg(test)]
 mod tests {

@@ -103,9 +103,6 @@ impl Area {
     /// Whether there is room for bytes that were fetched again after `interval`, or a segment that
     /// yields to them.
     pub(super) fn make_way(&self, interval: u32, bytes: u64) -> bool {
-        if !super::idleness::knob("CONTEST") {
-            return true;
-        } // KNOB
         !self.is_under_pressure() || self.segments.borrow_mut().idleness.make_way(interval, bytes)
     }
 

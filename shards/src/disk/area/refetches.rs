@@ -3,7 +3,8 @@
 //!
 //! Only a sample of the fetches is remembered, so that the table spans several times the area
 //! however small the fetches are. A refetch outside the sample takes the last known interval,
-//! because it most likely belongs to the same scan.
+//! because it most likely belongs to the same scan. In a shuffled scan, some intervals are short by
+//! chance, so an interval counts as at least the mean of the latest ones.
 
 use nilas_base::ByteRange;
 
@@ -16,6 +17,8 @@ const AREA_BYTES_PER_SLOT: u64 = 1 << 20;
 const SLOTS_MIN: u64 = 1 << 10;
 /// Fetches of this many times the area write as many entries as there are slots.
 const AREAS_REMEMBERED: u64 = 4;
+/// The mean covers about this many intervals.
+const MEAN_INTERVALS: u32 = 4;
 
 #[derive(Clone, Copy, Default)]
 struct Fetch {
@@ -30,6 +33,7 @@ pub(super) struct Refetches {
     /// A shorter fetch is sampled with a chance in proportion to its length.
     sampled_bytes: u64,
     last_interval: Option<u32>,
+    mean_interval: u32,
 }
 
 impl Refetches {
@@ -39,6 +43,7 @@ impl Refetches {
             slots: vec![Fetch::default(); slots as usize].into(),
             sampled_bytes: (AREAS_REMEMBERED * area_bytes / slots).max(1),
             last_interval: None,
+            mean_interval: 0,
         }
     }
 
@@ -50,7 +55,10 @@ impl Refetches {
             let slot = key.slot(self.slots.len());
             let earlier = std::mem::replace(&mut self.slots[slot], fetch);
             if earlier.fingerprint == fetch.fingerprint {
-                self.last_interval = Some(now.wrapping_sub(earlier.at));
+                let interval = now.wrapping_sub(earlier.at);
+                self.mean_interval -= self.mean_interval.div_ceil(MEAN_INTERVALS);
+                self.mean_interval += interval / MEAN_INTERVALS;
+                self.last_interval = Some(interval.max(self.mean_interval));
             }
         }
         self.last_interval

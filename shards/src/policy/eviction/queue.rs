@@ -136,13 +136,6 @@ impl Queue {
         None
     }
 
-    /// Removes and returns the oldest node.
-    pub(super) fn pop<F: Default>(&mut self, nodes: &mut Nodes<F>) -> Option<Place> {
-        let place = self.oldest()?;
-        self.unlink(nodes, place);
-        Some(place)
-    }
-
     /// Removes a node, which must be in this queue.
     pub(super) fn unlink<F: Default>(&mut self, nodes: &mut Nodes<F>, place: Place) {
         let node = nodes.get(place);

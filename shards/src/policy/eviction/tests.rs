@@ -311,7 +311,7 @@ fn the_read_ahead_of_a_repeated_scan_stays_until_it_is_read() {
                 assert!(step < 150 * 3 || !unread.iter().any(|it| *it == victim), "step {step}");
                 held.remove(&victim);
             }
-            held.insert(block, policy.insert(block, 1));
+            held.insert(block, policy.insert(block, 1 << 20));
             unread.push_back(block);
             missed += u64::from(step >= 150 * 9);
         }
