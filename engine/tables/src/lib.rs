@@ -228,7 +228,7 @@ impl Tables {
                 heat: Arc::clone(&self.heat),
                 jobs: self.jobs.clone(),
                 reader: Arc::clone(&self.reading.reader),
-                catalogs,
+                catalogs: catalogs.clone(),
                 room_bytes: settings.data_bytes / 100 * PREFETCH_PERCENT,
                 clock: self.reading.clock.clone(),
                 dropped: Arc::default(),
