@@ -203,7 +203,7 @@ fn run(segment: u32, entry: &SummaryEntry) -> Run {
         data_bytes: entry.data_bytes,
         header_pages: entry.header_pages as u16,
         uses: 0,
-        round: Default::default(),
+        round: 0,
     }
 }
 
