@@ -11,7 +11,7 @@ import pytest
 
 from lakehouse import handmade, watch
 from lakehouse import raw_commits as raw
-from lakehouse.client import until
+from lakehouse.client import Client, target, until
 from lakehouse.handmade import FILE_ID, place
 from lakehouse.http_service import HttpService, Request
 from lakehouse.query import QueryFailed, QueryProcess, Reply, exchange
@@ -20,7 +20,7 @@ from lakehouse.search import VectorTable, random_vectors, rows_of
 from lakehouse.seaweed import OBJECT_BUCKET
 
 SCAN = "SELECT n FROM db.{} ORDER BY n"
-TRAVERSAL = "SELECT node FROM graph_hops('db.{}', 'n', 'n', [1, 2, 3, 4], 1) ORDER BY node"
+TRAVERSAL = "SELECT n FROM graph_neighbors('db.{}', 'n', 'n', [1, 2, 3, 4], columns => ['n']) ORDER BY n"
 statements = pytest.mark.parametrize("statement", [SCAN, TRAVERSAL], ids=["scan", "graph"])
 
 
@@ -103,7 +103,7 @@ def test_a_query_before_the_nodes_poll_leaves_no_old_rows(
     process: QueryProcess, catalog: TableCatalog, name: str, statement: str, numbers: list[int], is_recreated: bool
 ) -> None:
     name = f"watched{name}"
-    table, statement, node = new_table(catalog, name), statement.format(name), process.node.endpoint.boto3()
+    table, statement = new_table(catalog, name), statement.format(name)
     old = write(table, 1)
     catalog.commit(name, table, old)
     watch.hint_at(process.node, name, namespace=["db"])
@@ -111,8 +111,8 @@ def test_a_query_before_the_nodes_poll_leaves_no_old_rows(
     assert warm(process, statement) == [1]
 
     def is_node_current() -> bool:
-        bucket, key = place(old.path)
-        return bool(node.get_object(Bucket=bucket, Key=key)["Body"].read() != handmade.parquet([(1, "k")]))
+        with contextlib.closing(Client(process.node.endpoint)) as client:
+            return bool(client.get(target(place(old.path)[1])).body == handmade.parquet([(number, "k") for number in numbers]))
 
     table = new_table(catalog, name) if is_recreated else table
     table.commit([write(table, *numbers)], removed=[old], operation="overwrite")
