@@ -22,7 +22,8 @@ from lakehouse.watch import HINT_SECRET, catalog_status, heat, hint_at, known, w
 
 pytestmark = pytest.mark.usefixtures("needs_node")
 
-MIB = 1 << 20
+# Several blocks, so that a fetch takes several requests.
+FILE_BYTES = 5 << 20
 # A regular poll comes at least 27 s after the previous one.
 SECONDS_MAX = 20
 DAY_MS = 24 * 3600 * 1000
@@ -39,7 +40,7 @@ class Lake:
         self.table.commit([self.file])
         self.publish()
 
-    def write(self, name: str = "", body: bytes = bytes(MIB)) -> File:
+    def write(self, name: str = "", body: bytes = bytes(FILE_BYTES)) -> File:
         return File(self.table.put(f"{self.table.location}/data/{name or uuid.uuid4()}.orc", body), len(body), 0, "ORC")
 
     def publish(self) -> None:
@@ -95,7 +96,7 @@ def test_a_table_that_is_read_and_written_is_prefetched_without_a_hint(lake: Lak
         until("it is polled again and again", lambda: len(lake.catalog.asked(LOAD)) >= 3, SECONDS_MAX)
         lake.compact(lake.write())
         lake.wait_until_warm(node)
-        assert [job["origin_bytes"] for job in wait_for_jobs(node)] == [MIB]
+        assert [job["origin_bytes"] for job in wait_for_jobs(node)] == [FILE_BYTES]
 
 
 def test_a_read_of_an_unlisted_file_makes_all_members_notice_the_first_commit_in_a_day(lake: Lake, proxy: Recorder, tmp_path: pathlib.Path) -> None:
@@ -116,7 +117,7 @@ def test_a_query_and_a_prefetch_that_meet_fetch_each_byte_once(first: str, fault
     item = lake.item | {"poll_interval": "1h", "hint_secret": HINT_SECRET}
     with running(proxy, tmp_path, item, {"origin.hedge": False}) as node, concurrent.futures.ThreadPoolExecutor() as pool:
         lake.heat_up(node)
-        lake.compact(new := lake.write(body=bytes(5 * MIB)))
+        lake.compact(new := lake.write())
         mark = proxy.mark()
         proxy.play(fault | {"ms": 1000, "method": "GET", "prefix": target(place(new.path)[1])})
         steps = [lambda: read(node, new.path), lambda: hint_at(node, "t", namespace=["n"])]
@@ -127,8 +128,8 @@ def test_a_query_and_a_prefetch_that_meet_fetch_each_byte_once(first: str, fault
         running_step.result()
         lake.wait_until_warm(node)
         assert [job["failed"] for job in wait_for_jobs(node)] == [0]
-        assert read(node, new.path) == bytes(5 * MIB)
-        assert fetched_bytes(proxy, mark, new) == 5 * MIB
+        assert read(node, new.path) == bytes(FILE_BYTES)
+        assert fetched_bytes(proxy, mark, new) == FILE_BYTES
 
 
 def test_the_proxy_shows_a_recreated_table_only_when_its_old_files_are_no_longer_served(lake: Lake, origin: Endpoint, tmp_path: pathlib.Path) -> None:
