@@ -65,7 +65,6 @@ fn a_repeated_scan_keeps_what_fits_and_writes_little() {
         device.pass(SCAN);
         let before = device.life.usage().counts.admitted_bytes;
         let fetched: [usize; 8] = device.passes(SCAN);
-        println!("{fetched:?}"); // KNOB
         assert!(fetched.iter().all(|percent| *percent <= 45), "{is_shuffled}: {fetched:?}");
         let admitted = (device.life.usage().counts.admitted_bytes - before) / RANGE.len();
         assert!(admitted < 30, "{is_shuffled}: {admitted} blocks");
@@ -79,7 +78,6 @@ fn a_repeated_scan_takes_the_place_of_one_that_has_ended() {
         let mut device = Device::new(is_shuffled);
         device.passes::<4>(1000..1180);
         let fetched: [usize; 8] = device.passes(SCAN);
-        println!("{fetched:?}"); // KNOB
         assert!(fetched[3..].iter().all(|percent| *percent <= 45), "{is_shuffled}: {fetched:?}");
         device.end();
     }
@@ -93,7 +91,6 @@ fn new_partitions_beside_a_repeated_scan_are_fetched_once() {
         let first = day * 1000;
         assert_eq!(device.passes(first..first + 25), [100, 0], "day {day}");
         let fetched = device.pass(SCAN);
-        println!("{fetched:?}"); // KNOB
         assert!(fetched <= 80, "day {day}: {fetched}");
     }
     device.end();

@@ -7,8 +7,9 @@
 //! half of the budget for a while, and the main queue must not shrink alone to make room for them.
 //!
 //! An evicted block leaves a ghost. If the block returns, it enters the main queue if that has room, or if it finds a
-//! block that yields to it (see `reuse`). Otherwise it is treated as new once more, and from its second return on it is
-//! *declined*: it passes through a third, short queue, as do the blocks that have yielded.
+//! block that yields to it (see `reuse`). An early first return needs neither, as in the paper. Otherwise the block is
+//! treated as new once more, and from its second return on it is *declined*: it passes through a third, short queue, as
+//! do the blocks that have yielded.
 //!
 //! A repeated scan has no new blocks, so the part that is cached stays, and takes over the small queue's room. New
 //! blocks take their third back as they arrive.
@@ -97,6 +98,15 @@ impl S3Fifo {
 
     fn declined_share_bytes(&self) -> u64 {
         self.weight_bytes() / DECLINED_DIVISOR
+    }
+
+    /// Whether a block's first return takes it to the main queue without displacing a block. An early one probably
+    /// belongs to a new working set. Every scan has late ones, for which the excess that read-ahead leaves in the small
+    /// queue must not count as room.
+    fn accepts_first_return(&self, interval: u32) -> bool {
+        let blocks = self.blocks() as u64;
+        u64::from(interval) <= blocks - blocks / SMALL_DIVISOR
+            || 2 * self.small.weight_bytes() > self.weight_bytes()
     }
 
     /// Whether the other queues hold more than they need.
@@ -258,11 +268,13 @@ impl Eviction for S3Fifo {
         self.now = self.now.wrapping_add(1);
         let ghost = self.ghosts.take(id);
         let interval = ghost.map_or(0, |it| self.now.wrapping_sub(it.used_at));
-        let kind = match ghost {
+        let kind = match ghost.map(|it| it.has_returned) {
             None => QueueKind::Small,
-            Some(_) if self.main_has_room() || self.displace(interval) => QueueKind::Main,
-            Some(Ghost { has_returned: false, .. }) => QueueKind::Small,
-            Some(Ghost { has_returned: true, .. }) => QueueKind::Declined,
+            Some(false) if self.accepts_first_return(interval) => QueueKind::Main,
+            Some(true) if self.main_has_room() => QueueKind::Main,
+            Some(_) if self.displace(interval) => QueueKind::Main,
+            Some(false) => QueueKind::Small,
+            Some(true) => QueueKind::Declined,
         };
         if kind == QueueKind::Declined {
             let decay_bytes = weight_bytes.div_ceil(SLACK_DECAY_DIVISOR);

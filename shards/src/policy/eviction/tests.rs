@@ -292,7 +292,9 @@ fn a_repeated_scan_gives_way_to_new_partitions_and_to_a_new_working_set() {
         assert_eq!([(); 2].map(|()| pass(&mut cache, first..first + 50)), [100, 0]);
         assert!(pass(&mut cache, 0..300) < 70);
     }
-    let missed = [(); 6].map(|()| pass(&mut cache, 5000..5150));
+    let missed = [(); 3].map(|()| pass(&mut cache, 5000..5100));
+    assert_eq!(missed[2], 0, "{missed:?}");
+    let missed = [(); 6].map(|()| pass(&mut cache, 6000..6170));
     assert_eq!(missed[5], 0, "{missed:?}");
 }
 

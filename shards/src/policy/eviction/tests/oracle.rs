@@ -195,10 +195,14 @@ impl S3Fifo {
         idle > interval && (idle > 3 * interval || idle > 3 * own.interval)
     }
 
-    fn makes_room(&mut self, interval: u64) -> bool {
-        let [small, _, declined] = self.queues.each_ref().map(weight_bytes);
+    fn makes_room(&mut self, interval: u64, is_first_return: bool) -> bool {
+        let [small, main, declined] = self.queues.each_ref().map(weight_bytes);
         let share = self.declined_share();
-        if small > self.third() + share || declined > share + self.slack_bytes {
+        let has_room = match is_first_return {
+            true => interval <= (2 * self.blocks() as u64).div_ceil(3) || small > main + declined,
+            false => small > self.third() + share || declined > share + self.slack_bytes,
+        };
+        if has_room {
             return true;
         }
         while let Some(block) = self.queues[SMALL].first().filter(|block| block.reads > 0) {
@@ -279,7 +283,7 @@ impl Oracle for S3Fifo {
             let earlier = self.histories[&id];
             history.interval = self.now - earlier.used_at;
             history.has_returned = true;
-            if self.makes_room(history.interval) {
+            if self.makes_room(history.interval, !earlier.has_returned) {
                 queue = MAIN;
             } else if earlier.has_returned {
                 queue = DECLINED;
