@@ -60,6 +60,7 @@ mod tests;
 
 pub use crate::sys::memory::Lease;
 pub use batch::take_send;
+pub(crate) use config::reserve_one;
 pub use config::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX, StoreConfig};
 pub use fill::FillPermit;
 pub(crate) use pack::packed_bytes;

@@ -28,6 +28,14 @@ pub const INDEX_BYTES_FIXED: u64 =
 /// Sectors of one block: 16 MiB in sectors of 4 KiB.
 const SECTORS_PER_BLOCK_MAX: u64 = 4096;
 
+/// Makes room for one more entry in a table of blocks. It grows by an eighth, because doubling the large tables would
+/// exceed [`INDEX_BYTES_PER_SECTOR_MAX`].
+pub(crate) fn reserve_one<T>(table: &mut Vec<T>) {
+    if table.len() == table.capacity() {
+        table.reserve_exact(table.len() / 8 + 2);
+    }
+}
+
 /// The configuration of a store.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {

@@ -9,8 +9,8 @@ use std::ops::Range;
 
 use nilas_base::{ByteRange, HashMap};
 
-use super::BlockId;
 use super::sector::{Sector, SectorTable};
+use super::{BlockId, reserve_one};
 use crate::policy::eviction::Place;
 use crate::policy::share::ShareId;
 
@@ -133,6 +133,7 @@ impl Index {
             return number;
         }
         let number = self.vacant.pop().unwrap_or_else(|| {
+            reserve_one(&mut self.blocks);
             self.blocks.push(Block {
                 id,
                 linked: false,

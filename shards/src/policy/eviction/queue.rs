@@ -4,7 +4,7 @@
 //! allocates nothing. The table grows only to the largest number of blocks held at once.
 
 use super::Place;
-use crate::store::BlockId;
+use crate::store::{BlockId, reserve_one};
 
 /// Marks the end of a list.
 const NIL: u32 = u32::MAX;
@@ -37,6 +37,7 @@ impl<F: Default> Nodes<F> {
             self.nodes[number as usize] = node;
             return Place(number);
         }
+        reserve_one(&mut self.nodes);
         self.nodes.push(node);
         Place(self.nodes.len() as u32 - 1)
     }

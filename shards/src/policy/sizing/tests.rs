@@ -158,7 +158,7 @@ fn a_sample_of_seven_terabytes_is_within_three_points_in_bounded_memory() {
 #[test]
 fn small_objects_shrink_the_sample_and_the_estimate_stays_right() {
     let mut simulation = simulation(2 * GIB, EvictionKind::Lru);
-    let objects = 3 * 2 * GIB / SECTOR;
+    let objects = 3 * 2 * GIB / (SECTOR / 8);
     for number in (0..2).flat_map(|_| 0..objects) {
         let range = ByteRange::new(0, 1000);
         access(&mut simulation, Access::new(hash(16 * number), range, 1000, AccessKind::Read));

@@ -44,7 +44,7 @@ fn small_objects_fill_three_quarters_of_a_store_in_whatever_order_they_are_evict
     let (budget_bytes, mut rng) = (8 * MIB, Rng::from_seed(1));
     let objects = budget_bytes / SMALL.len();
     for kind in EvictionKind::ALL {
-        let mut store = store(budget_bytes, kind);
+        let mut store = store(budget_bytes, *kind);
         (0..40).for_each(|index| fill_zeros(&mut store, 100_000 + index, BLOCK));
         for step in 0..8 * objects {
             let index = rng.below(2 * objects) as u32;
@@ -64,8 +64,8 @@ fn small_objects_fill_three_quarters_of_a_store_in_whatever_order_they_are_evict
 #[test]
 fn the_tables_of_packed_blocks_stay_within_the_budget() {
     for kind in EvictionKind::ALL {
-        for sectors in [8, 17, 130, 260, 480, 1030] {
-            let mut store = store(sectors * SECTOR, kind);
+        for sectors in [8, 17, 115, 130, 152, 175, 260, 452, 1030] {
+            let mut store = store(sectors * SECTOR, *kind);
             // First the most packs, and then the most blocks.
             for index in 0..40 * sectors as u32 {
                 let length = if u64::from(index) < 3 * sectors { SECTOR / 2 } else { 1 };
