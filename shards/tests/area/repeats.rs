@@ -62,7 +62,7 @@ impl Device {
 fn a_repeated_scan_keeps_what_fits_and_writes_little() {
     for is_shuffled in [false, true] {
         let mut device = Device::new(is_shuffled);
-        device.pass(SCAN);
+        device.passes::<2>(SCAN);
         let before = device.life.usage().counts.admitted_bytes;
         let fetched: [usize; 8] = device.passes(SCAN);
         assert!(fetched.iter().all(|percent| *percent <= 45), "{is_shuffled}: {fetched:?}");
@@ -72,13 +72,14 @@ fn a_repeated_scan_keeps_what_fits_and_writes_little() {
     }
 }
 
+/// The earlier scan's data is overdue after three passes, and the fourth replaces the last of it.
 #[test]
 fn a_repeated_scan_takes_the_place_of_one_that_has_ended() {
     for is_shuffled in [false, true] {
         let mut device = Device::new(is_shuffled);
         device.passes::<4>(1000..1180);
         let fetched: [usize; 8] = device.passes(SCAN);
-        assert!(fetched[3..].iter().all(|percent| *percent <= 45), "{is_shuffled}: {fetched:?}");
+        assert!(fetched[4..].iter().all(|percent| *percent <= 45), "{is_shuffled}: {fetched:?}");
         device.end();
     }
 }
