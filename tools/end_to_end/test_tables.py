@@ -394,7 +394,8 @@ def test_what_a_rule_names_is_at_hand_after_each_commit(catalog, seaweed, start_
     with made_table(catalog, name) as table:
         table.append(rows(0))
         settings = catalog_settings(seaweed, include=[full_name(name)])
-        node = start_node(catalogs=[settings], warm=[{"tables": [f"lake.{tables.NAMESPACE}.*"], "pin": True}])
+        rule = {"tables": [f"lake.{tables.NAMESPACE}.*"], "pin": True}
+        node = start_node(catalogs=[settings], warm=[rule], keys={"heat.prefetch": "off"})
         through = tables.open_catalog(seaweed, node.endpoint)
         for number in range(3):
             if number:
