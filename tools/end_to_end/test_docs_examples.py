@@ -41,10 +41,10 @@ THROUGH_BOTH_NODES = r"""
 ```sh
 secret=$(sed -n 's/^secret_key = "\(.*\)"/\1/p' credentials.toml)
 s3() {
-  curl -sS --cacert ca.pem --aws-sigv4 aws:amz:us-east-1:s3 --user "engines:$secret" --resolve "nilas.internal:9000:127.0.1.$1" \
+  curl -sS --fail --cacert ca.pem --aws-sigv4 aws:amz:us-east-1:s3 --user "engines:$secret" --resolve "nilas.internal:9000:127.0.1.$1" \
     -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' "https://nilas.internal:9000/$2"
 }
-file=$(s3 5 'warehouse?list-type=2' | grep -o '[^>]*\.parquet' | sed -n '1s/=/%3D/gp')
+file=$(s3 5 'warehouse?list-type=2&prefix=sales%2Forders%2Fdata%2Fday' | grep -o '[^>]*\.parquet' | sed -n '1s/=/%3D/gp')
 for n in 5 6; do s3 $n "warehouse/$file" > read$n; done
 cmp read5 read6 && head -c 4 read5
 ```
