@@ -92,7 +92,7 @@ def test_only_the_files_are_served_without_the_token(busy):
 
 @pytest.fixture
 def busy_query(busy, seaweed, tmp_path):
-    keys = {"query.listen": busy.page("config")["query.listen"]["value"], "server.admin_token": TOKEN}
+    keys = {"query.listen": busy.page("config")["query.listen"]["value"], "server.admin_token": TOKEN, "query.table_ttl": "1h"}
     assert "error" in busy.page("query")
     with QueryProcess(seaweed, tmp_path / "query", keys, node=busy) as query:
         name = f"{query.namespace()}.empty"

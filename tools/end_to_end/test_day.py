@@ -44,6 +44,7 @@ def test_the_size_estimate_predicts_a_real_run_at_another_size(side, factor, nee
     assert [it for it in comparisons if it.error_points > sizes.ERROR_POINTS_MAX] == []
 
 
+@pytest.mark.long
 def test_a_tiny_day_of_real_engines_is_checked_counted_and_replayed(needs_node):
     """The run itself fails on a wrong result. Times mean nothing here, so it does not pause after commits."""
     engines, caches = (plan.DUCKDB, plan.CLICKHOUSE), (sides.OWN, sides.IDENTITIES)

@@ -44,7 +44,8 @@ def test_the_service_keeps_clients_in_their_zone(flag, distribution, mode):
 
 @pytest.mark.parametrize(("store_seconds", "stop_timeout", "grace"), [(None, "300s", 330), (0, "0s", 70)])
 def test_a_pod_with_a_store_gets_time_to_hand_over_and_is_not_evicted_for_being_unready(store_seconds, stop_timeout, grace):
-    objects = render_chart({"existingSecret": "keys", "drain": {"storeSeconds": store_seconds}}, "--set=config.write_back.bytes=1GiB")
+    values = {"existingSecret": "keys", "cluster": {"enabled": False}, "drain": {"storeSeconds": store_seconds}}
+    objects = render_chart(values, "--set=config.write_back.bytes=1GiB")
     assert tomllib.loads(objects["ConfigMap"]["data"]["nilas.toml"])["write_back"]["stop_timeout"] == stop_timeout
     assert pod_spec(objects)["terminationGracePeriodSeconds"] == grace
     assert objects["PodDisruptionBudget"]["spec"]["unhealthyPodEvictionPolicy"] == "IfHealthyBudget"

@@ -8,6 +8,7 @@ import pathlib
 import socket
 import time
 import urllib.parse
+import uuid
 import xml.etree.ElementTree as xml
 
 import pytest
@@ -228,8 +229,10 @@ def test_an_upload_that_breaks_off_leaves_the_old_object(endpoint, origin):
 
 def test_connections_that_went_away_leave_nothing_open(node, origin):
     # Too small to be spliced, for which each shard would open a pipe and keep it.
-    origin.boto3().put_object(Bucket=OBJECT_BUCKET, Key="protocol/copied", Body=os.urandom(60_000))
-    request = Signature(node.endpoint, f"/{OBJECT_BUCKET}/protocol/copied").request()
+    # Immutable, because revalidations would open connections to the origin, which stay open too.
+    key = f"protocol/metadata/snap-1-1-{uuid.uuid4()}.avro"
+    origin.boto3().put_object(Bucket=OBJECT_BUCKET, Key=key, Body=os.urandom(60_000))
+    request = Signature(node.endpoint, f"/{OBJECT_BUCKET}/{key}").request()
     assert read_answer(send(node.endpoint, request)) == (200, "")
     files = pathlib.Path(f"/proc/{node.pid}/fd")
 

@@ -481,7 +481,8 @@ mod tests {
             (key("db/t/data/x.parquet"), true),
             (prefix("db/t2/"), false),
             (prefix("db/t/other/"), false),
-            (key("db/t/metadata/snap-1.avro"), false),
+            (key("db/t/metadata/snap-1.avro"), true),
+            (key("db/t/metadata/1-m0.avro"), false),
         ] {
             let mut judge = judge(&[]);
             judge.note_root("lake", "db/t/", true);
