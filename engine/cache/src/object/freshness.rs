@@ -482,7 +482,7 @@ mod tests {
             (prefix("db/t2/"), false),
             (prefix("db/t/other/"), false),
             (key("db/t/metadata/snap-1.avro"), true),
-            (key("db/t/metadata/1-m0.avro"), false),
+            (key("db/t2/metadata/snap-1.avro"), false),
         ] {
             let mut judge = judge(&[]);
             judge.note_root("lake", "db/t/", true);
