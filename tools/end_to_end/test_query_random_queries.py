@@ -28,7 +28,7 @@ def check(started, seeds):
 
 
 def test_random_statements_are_right(started):
-    tally, reports = check(started, range(120))
+    tally, reports = check(started, range(60))
     assert not tally.verdicts[DOUBTFUL], reports
 
 

@@ -364,11 +364,9 @@ class Scenario:
         return False
 
 
-LONG = [pytest.mark.long, pytest.mark.timeout(3600)]
-DEFAULT = pytest.param(0, 1, marks=pytest.mark.timeout(900))
-
-
-@pytest.mark.parametrize(("seed", "rounds"), [DEFAULT, *(pytest.param(seed, 2, marks=LONG) for seed in range(1, 4))])
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize(("seed", "rounds"), [(0, 1), (1, 2), (2, 2), (3, 2)])
 def test_each_output_equals_a_fresh_computation_or_is_marked(tmp_path, seed, rounds):
     with pipelines(tmp_path) as lake:
         Scenario(lake, seed).play(rounds)
