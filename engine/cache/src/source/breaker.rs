@@ -20,6 +20,9 @@ const ERROR_RATE_ONE: u64 = 1 << 20;
 /// How long the breaker first stays open. Each failed probe doubles the time.
 const OPEN_TIME_MIN: Duration = Duration::from_secs(1);
 const OPEN_TIME_MAX: Duration = Duration::from_secs(8);
+/// If no request comes for this long once a probe is due, the failures are too old to reject requests by. All are then
+/// admitted until the first outcome.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// A request's outcome, as the breaker counts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,7 +124,7 @@ impl Breaker {
         match &mut self.state {
             State::Closed(_) => Ok(Pass { generation }),
             State::Open { until, is_probed, .. } if *until <= now && !*is_probed => {
-                *is_probed = true;
+                *is_probed = now.since(*until) <= IDLE_TIME_MAX;
                 Ok(Pass { generation })
             }
             State::Open { until, .. } => Err(until.since(now)),
@@ -250,6 +253,16 @@ mod tests {
         world.wait(2 * OPEN_TIME_MIN);
         assert_eq!(world.request(Verdict::Well), Some(Change::Closed));
         assert!(world.breaker.is_closed());
+    }
+
+    #[test]
+    fn after_an_idle_time_it_admits_all_requests_until_one_fails() {
+        let mut world = World::new();
+        world.open();
+        world.wait(Duration::from_secs(60));
+        assert!((0..5).all(|_| world.breaker.admit(world.now).is_ok()));
+        assert_eq!(world.request(Verdict::Ill), None);
+        assert!(world.breaker.admit(world.now).is_err());
     }
 
     #[test]
