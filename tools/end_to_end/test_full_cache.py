@@ -8,6 +8,7 @@ import pytest
 
 from lakehouse import handmade, watch
 from lakehouse.client import Client, until
+from lakehouse.device import until_nothing_is_written
 from lakehouse.large_node.origin import BUCKET, Origin
 from lakehouse.large_node.parquet import parquet_file
 from lakehouse.large_node.testbed import metric
@@ -192,7 +193,10 @@ def test_a_full_device_takes_new_partitions_at_once_but_little_of_a_scan(lake):
         # A quarter of the device's usable segments. Memory alone could not keep it from one read to the next.
         partition = lake.add(body, 4)
         rejected = metric(lake.node, "nilas_disk_unadmitted_total")
-        fetched = [lake.read(partition, body) for _ in range(3)]
+        fetched = [lake.read(partition, body)]
+        # The device gathers its writes, and a fast second read could evict the last ones from memory before that.
+        until_nothing_is_written(lake.node)
+        fetched += [lake.read(partition, body) for _ in range(2)]
         # The first one earns the trial of the next.
         if day > 0:
             assert metric(lake.node, "nilas_disk_unadmitted_total") == rejected, day
