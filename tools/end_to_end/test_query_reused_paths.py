@@ -200,3 +200,15 @@ def test_a_file_that_changes_during_a_query_is_not_cached_as_its_earlier_version
     write(table, 1)
     # The bounds in the other version's footer would exclude this row.
     assert relayed.sql(f"SELECT n FROM db.{name} WHERE n = 1") == [[1]]
+
+
+def test_a_delta_across_a_replaced_file_is_refused(process: QueryProcess, catalog: TableCatalog, name: str) -> None:
+    """The deleted rows are gone, and an empty delta would hide the change."""
+    table = new_table(catalog, name)
+    old = write(table, 1)
+    catalog.commit(name, table, old)
+    since = table.current
+    table.commit([write(table, 2, 3, 4)], removed=[old], operation="overwrite")
+    catalog.put_table("db", name, table.metadata_location, table.metadata)
+    response = process.request("GET", f"/v1/tables/db.{name}/delta?since={since}")
+    assert response.status == 500 and b"part-0.parquet" in response.body, response.body

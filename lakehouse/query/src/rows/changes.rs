@@ -17,7 +17,7 @@ pub(crate) fn between(before: &[FileTask], after: &[FileTask]) -> Vec<Part> {
     let mut parts = Vec::new();
     for old in before {
         let new = unmatched.get_mut(old.data.entry.file_path()).and_then(|tasks| {
-            let index = tasks.iter().position(|new| is_same_partition(&old.data, &new.data))?;
+            let index = tasks.iter().position(|new| has_same_rows(&old.data, &new.data))?;
             Some(tasks.remove(index))
         });
         let Some(new) = new else {
@@ -36,10 +36,14 @@ pub(crate) fn between(before: &[FileTask], after: &[FileTask]) -> Vec<Part> {
     Part::in_order(parts)
 }
 
-/// The partition supplies the values of identity columns that the file lacks.
-fn is_same_partition(left: &LiveFile, right: &LiveFile) -> bool {
+/// Compares two entries of one path. The partition supplies the values of identity columns that the file lacks. Another
+/// size or row count shows that the file was replaced, and the old entry then fails when it is read.
+fn has_same_rows(left: &LiveFile, right: &LiveFile) -> bool {
+    let (old, new) = (left.entry.data_file(), right.entry.data_file());
     left.spec_id == right.spec_id
-        && left.entry.data_file().partition() == right.entry.data_file().partition()
+        && old.partition() == new.partition()
+        && old.record_count() == new.record_count()
+        && old.file_size_in_bytes() == new.file_size_in_bytes()
 }
 
 fn has_further_deletes(task: &FileTask, other: &FileTask) -> bool {
