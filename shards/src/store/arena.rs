@@ -141,7 +141,7 @@ impl Arena {
         start..self.memory.filled_bytes(slot)
     }
 
-    /// Whether a slot is leased or lent, so that giving it back would not free it.
+    /// Whether a reader or an I/O operation still uses a slot, so that releasing it would not free it.
     pub(crate) fn is_out(&self, slot: SlotNumber) -> bool {
         self.memory.is_out(slot)
     }
