@@ -373,6 +373,20 @@ def test_throttling_is_measured_against_every_target():
 
 
 @pytest.mark.long
+@pytest.mark.timeout(300)
+def test_operations_are_measured_against_every_target_with_the_worst_gap_first():
+    needs("nginx", "nginx-light")
+    flags = ["--rounds=1", "--download-mib=8", "--slow-clients=20", "--links=90mbps-tls", "--json", "--no-record"]
+    flags += [f"--baseline-binary={SERVER}", "--cases", "range-4k", "put-4k", "multipart-16m", "delete-1000", "list-10"]
+    command = [sys.executable, "-m", "lakehouse.operations", NODE, *flags]
+    ratios = json.loads(subprocess.check_output(command, cwd=Path(__file__).parent))["ratios"]
+    targets = collections.Counter(ratio["name"].partition("/")[0] for ratio in ratios)
+    assert targets == {"small": 4, "large": 1, "download": 1, "baseline": 6, "requests": 5, "slow-clients": 1}
+    gaps = [ratio["value"] / ratio["aim"] for ratio in ratios]
+    assert gaps == sorted(gaps, reverse=True) and gaps[-1] > 0
+
+
+@pytest.mark.long
 @pytest.mark.timeout(600)
 def test_repeated_queries_are_measured_against_every_target_and_fetch_no_body():
     flags = ["--scale=0.01", "--rounds=1", "--wait=0", "--json", "--no-record"]

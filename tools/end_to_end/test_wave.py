@@ -79,7 +79,7 @@ def test_the_node_and_the_engines_own_cache_both_serve_the_warm_pass(name, tmp_p
 def test_own_caches_are_compared_only_if_they_served_the_warm_pass():
     ways = {"direct": (10, 1000), "cold": (3, 500), "own-cold": (5, 500), "warm": (1, 0), "own-warm": (2, 0)}
     passes = [Pass("chdb", 30, way, {"tpch/q01": seconds}, 1, fetched) for way, (seconds, fetched) in ways.items()]
-    assert [(each["value"], each["met"]) for each in own_cache.ratios(passes)] == [(0.5, True), (0.3, False)]
+    assert [(each["value"], each["met"]) for each in own_cache.ratios(passes)] == [(0.5, True), (0.3, False), (0.6, True)]
     own_cache.check_caches(passes[0], passes[3:])
     passes[4].origin_bytes = 100
     with pytest.raises(SystemExit, match="own-warm fetched 100 bytes"):

@@ -120,7 +120,7 @@ class Report:
             cells = [f"{each.value}", f"{each.aim}", "met" if each.met else "missed"]
             rows.append([each.name, *(["", "", "failed"] if each.value is None else cells)])
         rows += [[name, f"{value}", "", ""] for name, value in self.figures.items()]
-        return "\n\n".join([*(_times_table(part, times) for part, times in self.times.items()), _markdown(rows)])
+        return "\n\n".join([*(_times_table(part, times) for part, times in self.times.items()), markdown(rows)])
 
     def record(self, folder: pathlib.Path, suite: str) -> pathlib.Path:
         """Writes the facts, ratios and figures as comments, then a row for each case and side. Returns the file's path."""
@@ -146,10 +146,10 @@ def _times_table(part: str, times: Times) -> str:
     for name, each in by_row.items():
         ratios = [f"{each.ratio(first, other):.2f}" for other in compared]
         rows.append([name, *(f"{1000 * each.median(side):.1f}" for side in times.sides), *ratios])
-    return _markdown(rows)
+    return markdown(rows)
 
 
-def _markdown(rows: Sequence[Sequence[str]]) -> str:
+def markdown(rows: Sequence[Sequence[str]]) -> str:
     widths = [max(3, *map(len, column)) for column in zip(*rows, strict=True)]
     rule = ["-" * widths[0], *(":".rjust(width, "-") for width in widths[1:])]
     cells = ([row[0].ljust(widths[0]), *map(str.rjust, row[1:], widths[1:])] for row in [rows[0], rule, *rows[1:]])

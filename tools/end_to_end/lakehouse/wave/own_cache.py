@@ -30,7 +30,7 @@ from .run import Pass
 WAYS = {"direct": "direct", "cold": "node", "own-cold": "own", "warm": "node", "own-warm": "own"}
 # The most that a warm pass may fetch from the origin, as a share of the direct one.
 WARM_BYTES_SHARE_MAX = 0.05
-AIMS = [("warm", "own-warm", 1.0), ("cold", "direct", 0.2)]
+AIMS = [("warm", "own-warm", 1.0), ("cold", "direct", 0.2), ("cold", "own-cold", 0.9)]
 
 # From SQL to its seconds and the digest of its rows.
 Execute = Callable[[str], tuple[float, str]]
