@@ -26,6 +26,7 @@ pub use error::{DeviceError, DeviceProblem};
 pub use head::{Content, Fresh};
 pub use layout::{SHARDS_MAX, area_budget_min};
 pub use pooling::shared_budget_min;
+pub use room::allocate_file;
 pub use target::FILE_NAME;
 
 use crate::File;

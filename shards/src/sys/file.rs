@@ -4,6 +4,7 @@
 use std::ffi::CString;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -45,12 +46,13 @@ pub(crate) struct Filesystem {
     pub(crate) free_bytes: Option<u64>,
 }
 
-/// Allocates disk space for the first `bytes` of a file, extending the file if necessary.
-pub(crate) fn preallocate(file: &std::fs::File, bytes: u64) -> io::Result<()> {
-    let length = libc::off_t::try_from(bytes).map_err(|_| io::ErrorKind::FileTooLarge)?;
+/// Allocates disk space for a range of a file, extending the file if necessary.
+pub(crate) fn preallocate(file: &std::fs::File, range: Range<u64>) -> io::Result<()> {
+    let convert = |bytes| libc::off_t::try_from(bytes).map_err(|_| io::ErrorKind::FileTooLarge);
+    let (offset, length) = (convert(range.start)?, convert(range.end - range.start)?);
     loop {
         // SAFETY: takes no pointers; the descriptor is open while the file is borrowed.
-        let result = unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, length) };
+        let result = unsafe { libc::fallocate(file.as_raw_fd(), 0, offset, length) };
         if result == 0 {
             return Ok(());
         }
@@ -130,7 +132,7 @@ mod tests {
     #[test]
     fn a_preallocated_file_has_its_blocks() {
         let file = tempfile::tempfile().expect("a temporary file can be made");
-        preallocate(&file, 1 << 20).expect("the filesystem of temporary files has a megabyte");
+        preallocate(&file, 0..1 << 20).expect("the filesystem of temporary files has a megabyte");
         let facts = file.metadata().expect("it can be looked at");
         assert!(facts.len() == 1 << 20 && facts.blocks() * 512 >= 1 << 20, "{facts:?}");
     }

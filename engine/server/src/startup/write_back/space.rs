@@ -7,9 +7,8 @@ use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 
 use nilas_ec::store::PAGE_BYTES;
 use nilas_shards::Buffer;
-use nilas_shards::device::Access;
-use rustix::fs::{FallocateFlags, OFlags};
-use rustix::io::{Errno, retry_on_intr};
+use nilas_shards::device::{Access, allocate_file};
+use rustix::fs::OFlags;
 
 use super::content::length;
 use super::problem::{Problem, failed};
@@ -44,23 +43,10 @@ pub(super) fn check(file: &File, bytes: u64) -> Result<(), Problem> {
 
 /// Extends a file to `bytes`. Returns whether the space is reserved, which needs `fallocate`.
 pub(super) fn allocate(file: &File, bytes: u64) -> Result<bool, Problem> {
-    let facts = file.metadata().map_err(failed("inspected"))?;
-    // XFS needs free space even to allocate what a file already has.
-    let is_allocated = facts.len() >= bytes && facts.blocks() * STAT_BLOCK_BYTES >= bytes;
-    if is_allocated || is_device(file) {
+    if is_device(file) {
         return Ok(true);
     }
-    match retry_on_intr(|| rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes)) {
-        Ok(()) => Ok(true),
-        Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-            file.set_len(bytes.max(facts.len())).map_err(failed("resized")).map(|()| false)
-        }
-        Err(cause) => {
-            // Returns a partial allocation to the filesystem. The first error is the one to report.
-            let _ = file.set_len(facts.len());
-            Err(failed("allocated")(cause.into()))
-        }
-    }
+    allocate_file(file, bytes).map_err(failed("allocated"))
 }
 
 /// Returns the space of a file beyond `bytes` to its filesystem.
