@@ -4,6 +4,7 @@
 use std::fmt;
 use std::path::Path;
 
+use nilas_service::memory::usable_bytes;
 use toml::de::DeValue;
 
 use super::kind::{Kind, Mismatch, Value};
@@ -72,7 +73,7 @@ impl Key {
         match (self.kind, self.default, text) {
             (Kind::Text, Some(""), "") => Ok(Value::Text(String::new())),
             _ if self.takes_share && text.contains('%') => {
-                machine::parse_share(self.kind, text, machine::memory_bytes(Path::new("/")))
+                machine::parse_share(self.kind, text, usable_bytes(Path::new("/")))
             }
             _ => self.kind.parse_text(text),
         }

@@ -56,6 +56,7 @@ use nilas_catalog_client::CatalogSettings;
 use nilas_origin::rules::Encryption;
 use nilas_origin::{BucketGroup, OriginSettings, SigningKey};
 use nilas_service::access::{LimitNumbers, Scope};
+use nilas_service::memory::usable_bytes;
 use nilas_service::settings::{Prices, ShareRule, TablesSettings, TelemetrySettings};
 use nilas_shards::device::DevicePlan;
 
@@ -221,7 +222,7 @@ pub fn load(inputs: &Inputs) -> Result<Order, ConfigErrors> {
     if !errors.is_empty() {
         return Err(ConfigErrors(errors));
     }
-    build::sizing::derive(&mut settings, inputs.cores, machine::memory_bytes(Path::new("/")));
+    build::sizing::derive(&mut settings, inputs.cores, usable_bytes(Path::new("/")));
     let config = build::config(settings, inputs)?;
     if line.task == Task::Validate {
         return Ok(Order::Validated { warnings: config.warnings });

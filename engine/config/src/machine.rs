@@ -1,20 +1,9 @@
-//! The memory that this process may use,
-//! and budgets that are written as a percentage of it.
-
-use std::path::Path;
+//! Budgets that are written as a percentage of the memory that this process may use.
 
 use nilas_base::MIB;
-use nilas_service::memory::{group_limit_bytes, meminfo_bytes};
 
 use super::kind::{Kind, Mismatch, Value, quoted};
 use super::unit::size_text;
-
-/// The machine's memory or the control group's limit, whichever is less, from the files below `root`.
-pub(super) fn memory_bytes(root: &Path) -> Option<u64> {
-    let facts = std::fs::read_to_string(root.join("proc/meminfo")).ok()?;
-    let total_bytes = meminfo_bytes(&facts, "MemTotal:")?;
-    Some(total_bytes.min(group_limit_bytes(root).unwrap_or(u64::MAX)))
-}
 
 /// Parses a text such as `12.5%` into a size of `kind`, rounded down to whole MiB.
 pub(super) fn parse_share(
@@ -41,7 +30,10 @@ pub(super) fn parse_share(
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use nilas_base::GIB;
+    use nilas_service::memory::usable_bytes;
 
     use super::*;
     use crate::tests::attempt;
@@ -53,12 +45,14 @@ mod tests {
             let path = root.path().join(name);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
-            memory_bytes(root.path())
+            usable_bytes(root.path())
         };
         assert_eq!(after_writing("proc/self/cgroup", "0::/pod/node\n"), None);
         assert_eq!(after_writing("proc/meminfo", "MemTotal: 8388608 kB\n"), Some(8 * GIB));
         assert_eq!(after_writing("sys/fs/cgroup/pod/memory.max", "99999999999\n"), Some(8 * GIB));
         assert_eq!(after_writing("sys/fs/cgroup/pod/memory.max", "1073741824\n"), Some(GIB));
+        assert_eq!(after_writing("sys/fs/cgroup/pod/node/memory.high", "max\n"), Some(GIB));
+        assert_eq!(after_writing("sys/fs/cgroup/pod/memory.high", "536870912\n"), Some(GIB / 2));
     }
 
     #[test]
@@ -78,7 +72,7 @@ mod tests {
         let (file, variable) =
             ("[cache]\ndata_bytes = \"25%\"", ("NILAS_CACHE_MAPPING_BYTES", "25%"));
         let config = attempt(file, &[variable], &["--limits.buffer_bytes=25%"]).config();
-        let quarter = memory_bytes(Path::new("/")).unwrap() / 4 / MIB * MIB;
+        let quarter = usable_bytes(Path::new("/")).unwrap() / 4 / MIB * MIB;
         let sizes =
             [config.cache.data_bytes, config.cache.mapping_bytes, config.limits.buffer_bytes];
         assert_eq!(sizes, [quarter; 3]);

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use nilas_base::MIB;
 use nilas_config::{CacheConfig, LimitsConfig, size_text};
-use nilas_service::memory::{group_limit_bytes, meminfo_bytes};
+use nilas_service::memory::{group_limit_bytes, meminfo_bytes, usable_bytes};
 use nilas_shards::Finding;
 
 use super::{fatal, warning};
@@ -48,8 +48,7 @@ pub(super) fn left_bytes(
     shard_count: u16,
 ) -> u64 {
     let memory = Memory::of(Path::new("/"));
-    let usable =
-        memory.available_bytes.unwrap_or(0).min(memory.group_limit_bytes.unwrap_or(u64::MAX));
+    let usable = memory.available_bytes.min(usable_bytes(Path::new("/"))).unwrap_or(0);
     usable.saturating_sub(needed_bytes(cache, limits, shard_count).saturating_add(other_bytes))
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use nilas_base::{GIB, MIB, random_bytes};
 use nilas_engine::startup::generate_credential;
-use nilas_service::memory::{group_limit_bytes, meminfo_bytes};
+use nilas_service::memory::usable_bytes;
 use toml_edit::Value;
 
 use super::bucket::Bucket;
@@ -161,9 +161,7 @@ write_allocate = "all"
 
 /// Of the machine, or of the container if that has less.
 fn memory_bytes() -> u64 {
-    let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = meminfo_bytes(&meminfo, "MemTotal:").unwrap_or(MEMORY_BYTES_DEFAULT);
-    group_limit_bytes(Path::new("/")).map_or(total, |limit| limit.min(total))
+    usable_bytes(Path::new("/")).unwrap_or(MEMORY_BYTES_DEFAULT)
 }
 
 #[cfg(test)]
