@@ -43,6 +43,8 @@ pub use runtime::reactor::turn::Wait;
 pub use runtime::reactor::{Reactor, Reading};
 pub use runtime::socket::Socket;
 pub use sys::heap::limit_allocator_arenas;
+pub use sys::inherited::take_inherited_descriptors;
 pub use sys::page::memory_page_bytes;
+pub use sys::socket::bind_tcp;
 pub use sys::splice::zero_copy_shards_max;
 pub use sys::unix::{UNIX_PATH_BYTES_MAX, bind_unix, unix_path_is_served};

@@ -11,7 +11,7 @@ pub mod simulated;
 
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::time::Duration;
 
@@ -186,7 +186,13 @@ pub trait Ring {
     /// Wakes the ring from another thread.
     fn doorbell(&self) -> Doorbell;
     /// Opens a listener; port 0 lets the system choose.
-    fn listen(&mut self, address: SocketAddr) -> io::Result<Endpoint>;
+    fn listen(&mut self, address: SocketAddr) -> io::Result<Endpoint> {
+        self.adopt_listener(crate::sys::socket::bind_tcp(address)?)
+    }
+    /// Takes over a TCP socket that is listening already.
+    fn adopt_listener(&mut self, _listener: TcpListener) -> io::Result<Endpoint> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Adopts a listening Unix socket, which other rings of this backend share.
     fn listen_unix(&mut self, listener: UnixListener) -> io::Result<Endpoint>;
     /// Takes over a Unix socket that is connected already.

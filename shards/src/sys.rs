@@ -8,6 +8,7 @@ pub(crate) mod epoll;
 pub(crate) mod eventfd;
 pub(crate) mod file;
 pub(crate) mod heap;
+pub(crate) mod inherited;
 pub(crate) mod limit;
 pub(crate) mod memory;
 pub(crate) mod message;

@@ -103,7 +103,10 @@ dpkg --install /nilas.deb
 test "$(systemctl show --value -p MainPID nilas)" != $pid
 grep 256MiB /etc/nilas/nilas.toml
 s3 127.0.0.1:9000/bucket/key | cmp - /etc/passwd
+sockets() { ss -Hlnte 'sport = :9000' | grep -o 'ino:[0-9]*' | sort; }
+before=$(sockets)
 systemctl restart nilas
+test -n "$before" -a "$(sockets)" = "$before"
 s3 127.0.0.1:9000/bucket/key | cmp - /etc/passwd
 dpkg --purge nilas
 test "$(systemctl is-active nilas)" = inactive
@@ -125,7 +128,7 @@ def build_package(path, *options):
 
 def boot(root, script, *options):
     """Runs a script under the container's own systemd. It must end by creating /passed."""
-    chroot(root, "apt-get update; apt-get install --yes --no-install-recommends systemd curl jq")
+    chroot(root, "apt-get update; apt-get install --yes --no-install-recommends systemd curl jq iproute2")
     (root / "life.sh").write_text(script)
     (root / "etc/systemd/system/life.service").write_text(DRIVER)
     nspawn = [tool("systemd-nspawn", "systemd-container"), "--register=no", "--keep-unit", *options]

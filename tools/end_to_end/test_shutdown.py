@@ -1,9 +1,9 @@
 """Shutdown and restart under load: by a bare SIGTERM, as systemd does it, and as Kubernetes does it."""
 
 import contextlib
+import http.client
 import os
 import random
-import re
 import select
 import shlex
 import signal
@@ -16,9 +16,10 @@ import pytest
 from conftest import RINGS
 from lakehouse.client import Client, put, target
 from lakehouse.deployment import CREDENTIAL, DEPLOY, SECRETS, SMALL, Host, Load, Pod, chart_inputs, render_chart, wait
+from lakehouse.descriptor_store import unit_values
 from lakehouse.device import is_recovered
 from lakehouse.node import SERVER, configuration_text, quiet_environment
-from lakehouse.process import accepts
+from lakehouse.process import accepts, suspend
 from lakehouse.recorder import reads_of_objects
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.wire import Question, Wire
@@ -56,32 +57,100 @@ def test_sigterm_under_load_drops_no_request(host, delay):
     assert "drain_timeout" not in host.text()
 
 
+def connect(host):
+    return socket.create_connection(("127.0.0.1", host.endpoint.port), timeout=60)
+
+
+def begin_upload(host):
+    """A connection that has sent all of a PUT but its last byte, and that byte."""
+    request = Wire(host.endpoint).bytes_of(Question("PUT", target(KEY + ".slow"), body=BODY, headers=(("Expect", "100-continue"),)))
+    connection = connect(host)
+    connection.sendall(request[: -len(BODY)])
+    assert connection.recv(4096).startswith(b"HTTP/1.1 100")
+    connection.sendall(BODY[:-1])
+    return connection, BODY[-1:]
+
+
+def wait_until_stopping(host):
+    with contextlib.closing(Wire(host.endpoint)) as wire:
+        wait("keep-alive ends", lambda: wire.ask(GET).header("connection") == "close")
+
+
 def test_connections_in_the_backlog_are_served(host):
     start(host)
-    request = Wire(host.endpoint).bytes_of(Question("HEAD", target(KEY)))
-    os.kill(host.pid, signal.SIGSTOP)
-    queued = [socket.create_connection(("127.0.0.1", host.endpoint.port), timeout=60) for _ in range(400)]
+    request = Wire(host.endpoint).bytes_of(Question("HEAD", target(KEY), headers=(("Connection", "close"),)))
+    suspend(host.pid)
+    queued = [connect(host) for _ in range(400)]
+    for connection in queued:
+        connection.sendall(request)
     host.terminate()
     os.kill(host.pid, signal.SIGCONT)
-    wait("the port is closed", lambda: not accepts(host.endpoint.port))
+    assert host.exit_status() == 0
     for connection in queued:
         with connection:
-            connection.sendall(request)
-            response = connection.recv(4096).lower()
-            assert response.startswith(b"http/1.1 200") and b"connection: close" in response
-    assert host.exit_status() == 0
+            assert connection.recv(4096).startswith(b"HTTP/1.1 200")
+
+
+def test_it_serves_while_earlier_requests_finish_and_then_waits_for_the_later_ones(host):
+    start(host)
+    earlier, last_byte = begin_upload(host)
+    host.terminate()
+    wait_until_stopping(host)
+    with Load(host.endpoint, KEY, BODY) as load:
+        load.wait_for(100)
+    assert load.refused == 0
+    later, _ = begin_upload(host)
+    with earlier, later:
+        earlier.sendall(last_byte)
+        assert earlier.recv(4096).startswith(b"HTTP/1.1 200")
+        earlier.close()
+        wait("the port is closed", lambda: not accepts(host.endpoint.port))
+        later.sendall(last_byte)
+        assert later.recv(4096).startswith(b"HTTP/1.1 200")
+    assert host.exit_status() == 0 and "drain_timeout" not in host.text()
+
+
+def test_a_stuck_client_is_reset_after_the_timeout_and_fails_nobody_else(host):
+    start(host, "--server.drain_timeout=2s")
+    stuck, _ = begin_upload(host)
+    with stuck, Load(host.endpoint, KEY, BODY):
+        host.terminate()
+        assert host.exit_status() == 0
+        with pytest.raises(ConnectionResetError):
+            stuck.recv(4096)
+    assert "drain_timeout" in host.text()
+
+
+@pytest.mark.sample("*")
+def test_an_open_ended_read_is_reset_and_other_reads_are_completed(host):
+    start(host, "--server.drain_timeout=1h")
+    length = 32 << 20
+    with (host.mount(f"/var/lib/nilas/{OBJECT_BUCKET}") / "large").open("wb") as file:
+        file.truncate(length)
+
+    def begin(*headers):
+        with connect(host) as connection:
+            connection.sendall(Wire(host.endpoint).bytes_of(Question("GET", target("large"), headers=(("Connection", "close"), *headers))))
+            response = http.client.HTTPResponse(connection)
+        response.begin()
+        return response
+
+    with begin(("Range", "bytes=4-")) as open_ended, begin(("Range", f"bytes=4-{length - 1}")) as bounded, begin() as whole:
+        host.terminate()
+        wait_until_stopping(host)
+        assert (len(bounded.read()), len(whole.read())) == (length - 4, length)
+        assert host.exit_status() == 0
+        # Java's readers resume after a reset, but not after an orderly close.
+        with pytest.raises(ConnectionResetError):
+            open_ended.read()
 
 
 def test_during_the_delay_it_is_unready_but_alive_and_serving(host):
     start(host, "--server.drain_delay=1h")
     host.terminate()
-    wait("keep-alive ends", lambda: Wire(host.endpoint).ask(GET).header("connection") == "close")
+    wait_until_stopping(host)
     assert host.answers("/healthz") and not host.answers("/readyz")
     host.assert_serves()
-
-
-def unit_values(key):
-    return re.findall(rf"^{key}=(.*)$", (DEPLOY / "systemd" / "nilas.service").read_text(), re.MULTILINE)
 
 
 @pytest.mark.parametrize("is_abstract", [False, True])

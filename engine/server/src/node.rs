@@ -6,6 +6,7 @@ mod backend;
 mod block;
 mod catalogs;
 mod devices;
+mod drain;
 mod error;
 mod live;
 mod nbd;
@@ -18,7 +19,7 @@ mod write_back;
 pub use error::StartError;
 pub(crate) use live::LiveSettings;
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
@@ -33,14 +34,15 @@ use nilas_cache::port::purge::PurgePort;
 use nilas_cache::port::read::{ReadPort, ReadQueue};
 use nilas_cache::port::table_index::TableIndexPort;
 use nilas_cache::s3::balance::Balancer;
-use nilas_cache::s3::drain::Stage;
+use nilas_cache::s3::drain::{POLL_INTERVAL, Shutdown};
 use nilas_cache::telemetry::audit::{AuditLog, AuditThread};
 use nilas_cache::telemetry::trace::Tracer;
 use nilas_cache::telemetry::{Telemetry, TelemetryService, give_way_to_shards};
 use nilas_config::Config;
 use nilas_origin::{Origin, VendedKeys};
+use nilas_service::systemd::{KeptListeners, Port};
 use nilas_shards::device::OpenDevice;
-use nilas_shards::{Doorbell, Exchange, RingBody};
+use nilas_shards::{Doorbell, Exchange, RingBody, bind_tcp};
 use nilas_tables::catalog::{Catalogs, ProxyServer};
 use nilas_tables::{Tables, TablesPorts};
 use nilas_write_back::WriteBack;
@@ -51,7 +53,7 @@ use crate::cluster::ClusterService;
 use crate::startup;
 use crate::startup::socket_file::SocketFile;
 use assembly::Plan;
-use catalogs::{start_proxies, watch_tables};
+use catalogs::watch_tables;
 use ports::start_ports;
 use thread::Orders;
 
@@ -91,7 +93,9 @@ pub struct Node {
 #[derive(Debug, Default)]
 pub(crate) struct Signals {
     /// A shard holds a receiver until its listeners are closed.
-    stage: watch::Sender<Stage>,
+    shutdown: watch::Sender<Shutdown>,
+    /// A shard holds a receiver until the connections from before the shutdown have ended.
+    finishing: watch::Sender<()>,
     /// Peers are served from then on.
     all_shards_run: watch::Sender<bool>,
     /// The threads end.
@@ -115,24 +119,22 @@ fn control_runtime(shard_count: u16) -> Result<Runtime, StartError> {
 
 impl Node {
     /// Starts a node on the ring that the probe chose.
-    pub fn start(config: &Config, ring: RingBody) -> Result<Node, StartError> {
+    pub fn start(
+        config: &Config,
+        ring: RingBody,
+        kept: &KeptListeners,
+    ) -> Result<Node, StartError> {
         let clock = Clock::system();
         let control = control_runtime(config.server.shard_count)?;
         let lent = VendedKeys::default();
-        let origin = {
-            let _inside = control.enter();
-            config.build_origin(&clock, &lent)?
-        };
+        let origin = build_origin(config, &clock, &lent, &control)?;
         let (cluster, _peer_port) =
             ClusterService::start(config, origin.id(), &clock, control.handle())?.unzip();
-        let (port, group_ports) = start_ports(config, control.handle(), &origin);
         let (metrics, counters) = Metrics::new(usize::from(config.server.shard_count));
         // Two nodes that start together are not to do everything together.
         let seed = clock.wall().0 ^ u64::from(std::process::id()).rotate_left(40);
         let (purges, purge_queue) = PurgePort::pair();
-        let plan =
-            Plan::new(config, origin.id(), clock.clone(), port).with_group_ports(group_ports);
-        let plan = plan.with_spare_memory(crate::startup::spare_memory_bytes(config));
+        let plan = new_plan(config, &origin, &clock, &control);
         let (inner_reads, reads) = ReadPort::sharded(plan.geometry);
         let (authority, index_queue) = TableIndexPort::pair();
         let ports = TablesPorts { reads: inner_reads.clone(), authority };
@@ -160,7 +162,7 @@ impl Node {
             ring,
             metrics,
             origin,
-            proxies: start_proxies(config, &catalogs, &plan, live.cluster.as_ref(), &control)?,
+            proxies: Vec::new(),
             catalogs,
             purges,
             inner_reads,
@@ -179,19 +181,45 @@ impl Node {
             live,
             control: Control(Some(control)),
         };
+        node.start_proxies(config, &plan, kept)?;
         let orders = Orders { purges: purge_queue, authority: index_queue };
         let plan = plan.with_pools(node.open_devices(config)?);
         node.claim_nbd(config)?;
-        node.start_shards(config, &plan, counters, (orders, reads), scans)?;
+        node.start_shards(config, &plan, kept, counters, (orders, reads), scans)?;
+        node.store_listeners(kept);
         Ok(node)
     }
 
-    /// The first shard takes the address, port 0 included, and carries out orders; the others share
-    /// the address.
+    /// Returns the S3 listeners of each shard. A previous process with more shards leaves some with several.
+    fn listen(
+        &mut self,
+        kept: &KeptListeners,
+        shards: usize,
+    ) -> Result<Vec<Vec<TcpListener>>, StartError> {
+        let address = self.endpoint;
+        let failed = |cause| StartError::Listen { address, cause };
+        let sockets = kept.listen(Port::S3, address, shards, bind_tcp).map_err(failed)?;
+        self.endpoint = sockets[0].local_addr().map_err(failed)?;
+        let mut of_shards: Vec<_> = (0..shards).map(|_| Vec::new()).collect();
+        for (number, socket) in sockets.into_iter().enumerate() {
+            of_shards[number % shards].push(socket);
+        }
+        Ok(of_shards)
+    }
+
+    /// Has systemd keep the listeners. A member with a store does not: its handover can take a minute, during which
+    /// clients are better refused, so that they turn to another member.
+    fn store_listeners(&self, kept: &KeptListeners) {
+        let are_kept = kept.finish(self.cluster().is_none() || self.write_back.is_none());
+        self.signals.shutdown.send_modify(|it| it.are_listeners_kept = are_kept);
+    }
+
+    /// The first shard carries out the orders.
     fn start_shards(
         &mut self,
         config: &Config,
         plan: &Plan,
+        kept: &KeptListeners,
         counters: Vec<nilas_cache::metrics::ShardCounters>,
         (orders, reads): (Orders, Vec<ReadQueue>),
         mut scans: nilas_cache::port::scan::ScanQueue,
@@ -202,6 +230,7 @@ impl Node {
         self.balancer = balancer;
         let mut threads = threads.into_iter().zip(balancer_seats);
         let seats = Exchange::<Call>::mesh(counters.len());
+        let mut listeners = self.listen(kept, counters.len())?;
         let mut orders = Some(orders);
         for (number, ((seat, counters), reads)) in
             seats.into_iter().zip(counters).zip(reads).enumerate()
@@ -223,16 +252,14 @@ impl Node {
                 plan: plan.clone(),
                 balancer,
                 scans: scans.take_share(),
-                listen: self.endpoint,
+                listeners: std::mem::take(&mut listeners[number]),
                 peer_listen: self.peer_endpoint(),
                 unix: unix.map_err(failed)?,
                 nbd: self.nbd.as_ref().map(|it| it.share()).transpose().map_err(failed)?,
                 limits: self.live.limits.subscribe(),
                 signals: Arc::clone(&self.signals),
             };
-            let (endpoint, shard) = thread::spawn(thread, start)?;
-            self.endpoint = endpoint;
-            self.shards.push(shard);
+            self.shards.push(thread::spawn(thread, start)?);
         }
         self.signals.all_shards_run.send_replace(true);
         Ok(())
@@ -329,8 +356,8 @@ impl Node {
         self.control.handle()
     }
 
-    /// Stops gracefully: serves on for the drain delay, then refuses new connections and waits for those
-    /// that are open, up to the drain timeout. A cluster member gives up its keys first and leaves last.
+    /// Stops gracefully: drains the clients, and then hands over the store. A cluster member gives up its keys first
+    /// and leaves last.
     pub fn stop(self) {
         self.stop_when_released(&|| false);
     }
@@ -344,22 +371,7 @@ impl Node {
         let clock = Clock::system();
         let mut signalled_at = clock.now();
         self.begin_store_handover();
-        let drain = *self.live.drain.borrow();
-        self.signals.stage.send_replace(Stage::Announced);
-        self.control.sleep(drain.delay);
-        self.socket_file = None;
-        self.nbd.iter_mut().for_each(nbd::NbdService::drain);
-        self.proxies.iter().for_each(ProxyServer::drain);
-        self.signals.stage.send_replace(Stage::Closing(drain.idle_timeout));
-        let deadline = clock.now().after(drain.timeout);
-        while !self.signals.stage.is_closed() || self.connections() > 0 {
-            if clock.now() >= deadline {
-                let connections = self.connections();
-                tracing::warn!(connections, "server.drain_timeout has passed; closing connections");
-                break;
-            }
-            self.control.sleep(DRAIN_LOOK_INTERVAL);
-        }
+        self.drain_clients(&clock);
         self.upload_blocks();
         while may_wait() {
             signalled_at = clock.now();
@@ -384,7 +396,7 @@ impl Node {
         cluster.leave();
         let deadline = clock.now().after(cluster.settings.peer_timeout);
         while !cluster.has_left() && clock.now() < deadline {
-            self.control.sleep(DRAIN_LOOK_INTERVAL);
+            self.control.sleep(POLL_INTERVAL);
         }
     }
 
@@ -395,12 +407,6 @@ impl Node {
             // A shard that panicked has said so; the others still end.
             let _ = shard.thread.join();
         }
-    }
-
-    fn connections(&self) -> u64 {
-        let of_shards = std::iter::once(self.balancer.connections());
-        let of_nbd = self.nbd.iter().map(|it| it.server.connections());
-        of_shards.chain(of_nbd).chain(self.proxies.iter().map(ProxyServer::connections)).sum()
     }
 
     fn ring_all(&self) {
@@ -415,6 +421,23 @@ impl Drop for Node {
     fn drop(&mut self) {
         self.end_shards();
     }
+}
+
+fn build_origin(
+    config: &Config,
+    clock: &Clock,
+    vended: &VendedKeys,
+    control: &Runtime,
+) -> Result<Arc<dyn Origin>, StartError> {
+    let _inside = control.enter();
+    Ok(config.build_origin(clock, vended)?)
+}
+
+/// Starts the ports to the origins, and plans shards that use them.
+fn new_plan(config: &Config, origin: &Arc<dyn Origin>, clock: &Clock, control: &Runtime) -> Plan {
+    let (port, group_ports) = start_ports(config, control.handle(), origin);
+    let plan = Plan::new(config, origin.id(), clock.clone(), port).with_group_ports(group_ports);
+    plan.with_spare_memory(startup::spare_memory_bytes(config))
 }
 
 fn with_durable_storage(
@@ -477,6 +500,3 @@ impl Drop for Control {
         }
     }
 }
-
-/// How often a draining node looks whether its connections have ended.
-const DRAIN_LOOK_INTERVAL: Duration = Duration::from_millis(5);

@@ -21,6 +21,7 @@ pub(crate) mod write_back;
 use std::fmt;
 use std::path::Path;
 
+use nilas_service::systemd::KeptListeners;
 use nilas_service::tls::{Certificates, TlsSettings};
 use nilas_shards::{Finding, ProbeReport, Severity};
 
@@ -59,15 +60,15 @@ impl fmt::Display for Refusal {
 impl std::error::Error for Refusal {}
 
 /// Asks the machine for everything that `config` needs. A local directory that nobody named is
-/// created; nothing else is changed.
-pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
+/// created, and the `kept` listeners that it has no use for are closed; nothing else is changed.
+pub fn probe(config: &Config, kept: &KeptListeners) -> Result<ProbeReport, Refusal> {
     let mut findings: Vec<Finding> = Vec::new();
     if let OriginSettings::LocalDirectory(local) = &config.origin.settings {
         findings.extend(directory::probe(&local.path, config.origin.create_directory).err());
     }
     findings.extend(device::probe(config));
     findings.extend(write_back::check(config, false).and_then(Result::err));
-    findings.extend(listeners::all(config).iter().filter_map(listeners::Listener::probe));
+    findings.extend(listeners::probe(config, kept));
     findings.extend(config.cluster.as_ref().and_then(cluster::exposed_secret));
     findings.extend(config.wal.iter().filter_map(unusable_wal_file));
     findings.extend(unusable_tls(config));

@@ -51,7 +51,7 @@ fn start(directory: &TempDir, flags: &[String]) -> Result<Node, StartError> {
     let paths = [format!("--origin.path={path}"), format!("--cluster.secret_file={path}/secret")];
     let arguments = [&FLAGS.map(str::to_owned)[..], &paths, flags].concat();
     match load(&Inputs { arguments, variables: Vec::new(), cores: 2 }) {
-        Ok(Order::Run { config, .. }) => Node::start(&config, RingBody::Epoll),
+        Ok(Order::Run { config, .. }) => Node::start(&config, RingBody::Epoll, &Default::default()),
         other => panic!("not a configuration: {other:?}"),
     }
 }

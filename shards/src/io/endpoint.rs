@@ -226,6 +226,13 @@ impl Endpoint {
         }
     }
 
+    pub(crate) fn disconnect(&self) -> io::Result<()> {
+        match &self.0 {
+            Kind::Stream(stream) => socket::disconnect(stream.as_raw_fd()),
+            _ => self.shutdown(Shutdown::Both),
+        }
+    }
+
     pub(crate) fn reset_on_close(&self) -> io::Result<()> {
         match &self.0 {
             Kind::Stream(stream) => return socket::reset_on_close(stream.as_raw_fd()),

@@ -7,7 +7,7 @@ mod disk;
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::os::fd::AsRawFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::rc::Rc;
@@ -243,8 +243,8 @@ impl Ring for EpollRing {
         self.doorbell.clone()
     }
 
-    fn listen(&mut self, address: SocketAddr) -> io::Result<Endpoint> {
-        let listener = socket::listening(address, true)?;
+    fn adopt_listener(&mut self, listener: TcpListener) -> io::Result<Endpoint> {
+        listener.set_nonblocking(true)?;
         self.watch(listener.as_raw_fd())?;
         Ok(Endpoint::listener(listener))
     }

@@ -3,7 +3,7 @@
 //! flight.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::TcpListener;
 use std::os::unix::net::{UnixListener, UnixStream};
 
 use super::{Completion, Operation, Ring, RingBody, RingOptions, RingWait, Token};
@@ -11,7 +11,6 @@ use crate::io::doorbell::Doorbell;
 use crate::io::endpoint::Endpoint;
 use crate::io::paths::PathRequest;
 use crate::io::zero_copy;
-use crate::sys::socket;
 use crate::sys::uring::{Stage, Uring};
 
 pub(crate) struct KernelRing(Uring);
@@ -36,9 +35,10 @@ impl Ring for KernelRing {
         self.0.doorbell()
     }
 
-    fn listen(&mut self, address: SocketAddr) -> io::Result<Endpoint> {
+    fn adopt_listener(&mut self, listener: TcpListener) -> io::Result<Endpoint> {
         // Sockets are blocking, because io_uring itself waits where a call would block.
-        Ok(Endpoint::listener(socket::listening(address, false)?))
+        listener.set_nonblocking(false)?;
+        Ok(Endpoint::listener(listener))
     }
 
     fn listen_unix(&mut self, listener: UnixListener) -> io::Result<Endpoint> {

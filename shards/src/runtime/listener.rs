@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::task::Poll;
 
-use crate::io::endpoint::Endpoint;
+use crate::io::endpoint::{Endpoint, Transport};
 use crate::ring::Operation;
 use crate::runtime::inbox::{Inbox, Next};
 use crate::runtime::operation::Keeper;
@@ -48,6 +48,26 @@ impl Listener {
         })
         .await?;
         Ok(Socket::new(&self.reactor, endpoint))
+    }
+
+    /// Stops taking connections from the kernel's queue, and returns the next of those that were taken already. After
+    /// `None`, dropping the listener loses no connection, provided that another process holds its socket.
+    pub async fn accept_remaining(&mut self) -> Option<io::Result<Socket>> {
+        let connections = &self.core.connections;
+        if let Some(token) = connections.end() {
+            self.reactor.cancel(token);
+        }
+        let endpoint = poll_fn(|context| match connections.next(context.waker()) {
+            Next::Item(result) => Poll::Ready(Some(result)),
+            Next::Wait => Poll::Pending,
+            Next::Begin => Poll::Ready(None),
+        })
+        .await?;
+        Some(endpoint.map(|endpoint| Socket::new(&self.reactor, endpoint)))
+    }
+
+    pub fn transport(&self) -> Transport {
+        self.core.endpoint.transport()
     }
 
     /// The address it listens on, with the port that the system chose; a Unix socket has none.

@@ -11,7 +11,7 @@ pub(crate) mod turn;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
@@ -155,6 +155,12 @@ impl Reactor {
     /// Listens on an address that other shards may listen on too; port 0 lets the system choose.
     pub fn listen(&self, address: SocketAddr) -> io::Result<Listener> {
         let endpoint = self.0.ring.borrow_mut().listen(address)?;
+        Ok(Listener::new(self, endpoint))
+    }
+
+    /// Accepts from a TCP socket that is listening already. The simulated backend returns `Unsupported`.
+    pub fn adopt_listener(&self, listener: TcpListener) -> io::Result<Listener> {
+        let endpoint = self.0.ring.borrow_mut().adopt_listener(listener)?;
         Ok(Listener::new(self, endpoint))
     }
 

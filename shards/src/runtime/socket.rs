@@ -233,6 +233,11 @@ impl Socket {
         self.core.endpoint.limit_unsent(bytes)
     }
 
+    /// Resets a TCP connection now, whether or not data is queued, and shuts down any other. Operations in flight fail.
+    pub fn disconnect(&self) -> io::Result<()> {
+        self.core.endpoint.disconnect()
+    }
+
     /// Makes the peer see a reset, not an orderly end, when this socket is dropped. Unsent bytes are lost.
     pub fn reset_on_close(&self) -> io::Result<()> {
         self.core.endpoint.reset_on_close()

@@ -58,8 +58,8 @@ impl SocketAddress {
 }
 
 /// Opens a listener with `SO_REUSEPORT` and `TCP_NODELAY`. Its connections inherit `TCP_NODELAY`.
-pub(crate) fn listening(address: SocketAddr, nonblocking: bool) -> io::Result<TcpListener> {
-    let socket = open(address.ip(), nonblocking)?;
+pub fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = open(address.ip(), false)?;
     set_option(&socket, libc::SOL_SOCKET, libc::SO_REUSEADDR)?;
     set_option(&socket, libc::SOL_SOCKET, libc::SO_REUSEPORT)?;
     set_option(&socket, libc::IPPROTO_TCP, libc::TCP_NODELAY)?;
@@ -165,6 +165,15 @@ pub(crate) fn reset_on_close(socket: RawFd) -> io::Result<()> {
             length,
         )
     })
+}
+
+/// Resets a TCP connection at once. Unlike `shutdown`, this never sends a FIN first.
+pub(crate) fn disconnect(socket: RawFd) -> io::Result<()> {
+    let nowhere =
+        libc::sockaddr { sa_family: libc::AF_UNSPEC as libc::sa_family_t, sa_data: [0; _] };
+    let length = size_of_val(&nowhere) as libc::socklen_t;
+    // SAFETY: pointer and length are those of an address that lives until the call returns.
+    check(unsafe { libc::connect(socket, &raw const nowhere, length) })
 }
 
 /// Sets whether calls on a socket fail instead of waiting.

@@ -38,12 +38,13 @@ impl DemoNode {
         let folder = tempfile::Builder::new().prefix("nilas-demo-").tempdir()?;
         std::fs::create_dir(folder.path().join(BUCKET))?;
         let mut config = configuration(&folder)?;
-        let report = startup::probe(&config)?;
+        let kept = Default::default();
+        let report = startup::probe(&config, &kept)?;
         let credential = startup::generate_credential()?;
         let (access_key, secret_key) =
             (credential.access_key.clone(), credential.secret_key.expose().to_owned());
         config.credentials.push(credential);
-        let node = Node::start(&config, report.ring)?;
+        let node = Node::start(&config, report.ring, &kept)?;
         let dashboard_url = serve_admin(&config, &node)?;
         let url = nilas_config::endpoint_url(node.endpoint(), false);
         let access = Access { url, access_key, secret_key, ..Access::default() };

@@ -109,6 +109,11 @@ impl Client {
         self.account = account;
     }
 
+    /// Records whether the current response is one that a stopping node resets instead of waiting for it.
+    pub(crate) fn set_open_ended(&self, is_open_ended: bool) {
+        self.link.is_open_ended.set(is_open_ended);
+    }
+
     /// Charges transferred bytes to the current account.
     pub fn pay(&self, bytes: u64) {
         if let Some(account) = &self.account {

@@ -24,7 +24,7 @@ use std::rc::Rc;
 use nilas_net::conditional::{Conditions, Validators, Verdict};
 use nilas_net::date::parse_http_date;
 use nilas_net::operation::Kind;
-use nilas_net::range::{RangeForm, Resolved};
+use nilas_net::range::{RangeForm, Resolved, SingleRange};
 use nilas_net::{Code, S3Error};
 use nilas_origin::{OriginAnswer, OriginError, Signer};
 
@@ -198,7 +198,11 @@ async fn serve_found(
         return served;
     }
     let bytes = shape.bytes(found.mapping.length);
-    Stream::new(shard, client, found, signer, bytes).send(client, request, shape).await
+    client.set_open_ended(matches!(want.range, RangeForm::Single(SingleRange::From { .. })));
+    let served =
+        Stream::new(shard, client, found, signer, bytes).send(client, request, shape).await;
+    client.set_open_ended(false);
+    served
 }
 
 /// Records the metrics of a response with a body. An error in `sent` means that the body was cut short, and holds the

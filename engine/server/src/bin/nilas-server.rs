@@ -16,6 +16,7 @@ use nilas_engine::cluster;
 use nilas_engine::node::Node;
 use nilas_engine::reload::{ReloadTargets, Reloader};
 use nilas_engine::startup::{self, connect};
+use nilas_service::systemd::KeptListeners;
 use nilas_shards::{ProbeReport, available_cores};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -37,6 +38,8 @@ fn main() -> ExitCode {
 
 /// Does what the command line asks.
 fn run() -> Result<ExitCode, Failure> {
+    // Before anything can fail, so that a failure closes them.
+    let kept = KeptListeners::inherit();
     nilas_origin::use_environment();
     let inputs = inputs();
     match nilas_config::load(&inputs)? {
@@ -53,7 +56,7 @@ fn run() -> Result<ExitCode, Failure> {
                 return Ok(ExitCode::FAILURE);
             }
         }
-        Order::Run { config, check_only: false } => return serve(*config, inputs),
+        Order::Run { config, check_only: false } => return serve(*config, inputs, kept),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -67,7 +70,7 @@ fn inputs() -> Inputs {
     }
 }
 
-fn serve(mut config: Config, inputs: Inputs) -> Result<ExitCode, Failure> {
+fn serve(mut config: Config, inputs: Inputs, kept: KeptListeners) -> Result<ExitCode, Failure> {
     // One for each shard and control thread. glibc's default is eight per core, and each keeps the most that its
     // threads ever held: about 5 MiB of body parts for an arena of the blocking pool.
     let shards = config.server.shard_count;
@@ -77,7 +80,7 @@ fn serve(mut config: Config, inputs: Inputs) -> Result<ExitCode, Failure> {
         tracing::warn!("{warning}");
     }
     nilas_config::drop_privileges(&config)?;
-    let report = startup::probe(&config)?;
+    let report = startup::probe(&config, &kept)?;
     for finding in &report.findings {
         tracing::warn!("{finding}");
     }
@@ -85,7 +88,7 @@ fn serve(mut config: Config, inputs: Inputs) -> Result<ExitCode, Failure> {
         config.credentials.push(startup::generate_credential()?);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let served = runtime.block_on(live(config, report, inputs, log));
+    let served = runtime.block_on(live(config, report, kept, inputs, log));
     // An admin connection that is still open is not waited for.
     runtime.shutdown_background();
     served
@@ -95,6 +98,7 @@ fn serve(mut config: Config, inputs: Inputs) -> Result<ExitCode, Failure> {
 async fn live(
     config: Config,
     report: ProbeReport,
+    kept: KeptListeners,
     inputs: Inputs,
     log: LogLevel,
 ) -> Result<ExitCode, Failure> {
@@ -106,7 +110,7 @@ async fn live(
         format!("cannot listen on {} (server.admin): {error}", config.server.admin)
     })?;
     let admin_address = admin.address()?;
-    let (node, config) = start_with_admin(config, report, admin, Arc::clone(&state)).await?;
+    let (node, config) = start_with_admin(config, report, kept, admin, Arc::clone(&state)).await?;
     // Only now: the shards, which are started from here, would inherit it.
     nilas_cache::telemetry::give_way_to_shards();
     state.show(&node);
@@ -173,23 +177,28 @@ async fn run_until_drained(node: &Node) {
 async fn start_with_admin(
     config: Config,
     report: ProbeReport,
+    kept: KeptListeners,
     admin: AdminPort,
     state: Arc<AdminState>,
 ) -> Result<(Node, Config), Failure> {
     if !config.server.admin_uses_tls {
         tokio::spawn(admin.serve(state));
-        return start(config, report).await;
+        return start(config, report, kept).await;
     }
-    let (node, config) = start(config, report).await?;
+    let (node, config) = start(config, report, kept).await?;
     let acceptor = node.live_settings().acceptor().expect("tls.admin needs a certificate");
     tokio::spawn(admin.with_tls(acceptor).serve(state));
     Ok((node, config))
 }
 
-async fn start(config: Config, report: ProbeReport) -> Result<(Node, Config), Failure> {
+async fn start(
+    config: Config,
+    report: ProbeReport,
+    kept: KeptListeners,
+) -> Result<(Node, Config), Failure> {
     // The start waits for threads; the admin port answers meanwhile.
     let started = tokio::task::spawn_blocking(move || {
-        Node::start(&config, report.ring).map(|node| (node, config))
+        Node::start(&config, report.ring, &kept).map(|node| (node, config))
     });
     Ok(started.await??)
 }

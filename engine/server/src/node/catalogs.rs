@@ -6,13 +6,12 @@ use nilas_catalog_client::Locations;
 use nilas_config::Config;
 use nilas_origin::{OriginSettings, VendedKeys};
 use nilas_service::access::SessionIssuer;
-use nilas_tables::catalog::{CatalogEvent, Catalogs, ProxyContext, ProxyServer};
+use nilas_service::systemd::KeptListeners;
+use nilas_tables::catalog::{CatalogEvent, Catalogs, ProxyContext};
 use nilas_tables::{Tables, TablesPorts, VendedKeyUpdater};
-use tokio::runtime::Runtime;
 
 use super::assembly::Plan;
-use super::{StartError, write_back};
-use crate::cluster::ClusterService;
+use super::{Node, StartError, write_back};
 
 /// Starts to watch the catalogs, and to work on their tables, where any are configured.
 pub(super) fn watch_tables(
@@ -43,42 +42,47 @@ pub(super) fn watch_tables(
     Ok((tables, catalogs))
 }
 
-/// Starts the catalog proxies, and has the S3 port accept the credentials that they issue.
-pub(super) fn start_proxies(
-    config: &Config,
-    catalogs: &Catalogs,
-    plan: &Plan,
-    cluster: Option<&ClusterService>,
-    control: &Runtime,
-) -> Result<Vec<ProxyServer>, StartError> {
-    let issuer = match (config.auth.session_secret.as_ref(), cluster) {
-        (None, Some(service)) => service.issuer.clone(),
-        (secret, _) => SessionIssuer::new(secret).map_err(StartError::Randomness)?,
-    };
-    // With a configured secret, the query process issues sessions too.
-    let is_shared = config.auth.session_secret.is_some();
-    if is_shared || config.catalogs.iter().any(|catalog| catalog.issues_sessions()) {
-        plan.access().trust(issuer.clone());
+impl Node {
+    /// Starts the catalog proxies, and has the S3 port accept the credentials that they issue.
+    pub(super) fn start_proxies(
+        &mut self,
+        config: &Config,
+        plan: &Plan,
+        kept: &KeptListeners,
+    ) -> Result<(), StartError> {
+        let cluster = self.live.cluster.as_ref();
+        let issuer = match (config.auth.session_secret.as_ref(), cluster) {
+            (None, Some(service)) => service.issuer.clone(),
+            (secret, _) => SessionIssuer::new(secret).map_err(StartError::Randomness)?,
+        };
+        // With a configured secret, the query process issues sessions too.
+        let is_shared = config.auth.session_secret.is_some();
+        if is_shared || config.catalogs.iter().any(|catalog| catalog.issues_sessions()) {
+            plan.access().trust(issuer.clone());
+        }
+        if config.auth.exchange {
+            plan.access().allow_exchanges();
+        }
+        let (places, clock) = (places(config), plan.clock().clone());
+        let routes = nilas_origin::Routes::new(&config.bucket_groups);
+        let barrier =
+            write_back::barrier(plan.write_back(), cluster.map(|service| &service.cluster));
+        let file_barrier = plan.write_back().map(write_back::file_barrier);
+        let context = ProxyContext {
+            routes,
+            catalogs: self.catalogs.clone(),
+            issuer,
+            places,
+            clock,
+            authorisation_ttl: config.cache.authorisation_ttl,
+            barrier,
+            file_barrier,
+            listeners: kept.clone(),
+        };
+        let _inside = self.control.handle().enter();
+        self.proxies = self.catalogs.start_proxies(&context).map_err(StartError::Catalog)?;
+        Ok(())
     }
-    if config.auth.exchange {
-        plan.access().allow_exchanges();
-    }
-    let (places, clock) = (places(config), plan.clock().clone());
-    let routes = nilas_origin::Routes::new(&config.bucket_groups);
-    let barrier = write_back::barrier(plan.write_back(), cluster.map(|service| &service.cluster));
-    let file_barrier = plan.write_back().map(write_back::file_barrier);
-    let context = ProxyContext {
-        routes,
-        catalogs: catalogs.clone(),
-        issuer,
-        places,
-        clock,
-        authorisation_ttl: config.cache.authorisation_ttl,
-        barrier,
-        file_barrier,
-    };
-    let _inside = control.enter();
-    catalogs.start_proxies(&context).map_err(StartError::Catalog)
 }
 
 /// Where tables' locations lead to.

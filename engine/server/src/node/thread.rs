@@ -2,7 +2,7 @@
 //! turns until it is told to stop.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixListener;
 use std::rc::Rc;
 use std::sync::{Arc, mpsc};
@@ -51,7 +51,8 @@ pub(super) struct Start {
     pub(super) balancer: BalancerSeat,
     /// Its share of what is fetched ahead of scans.
     pub(super) scans: ScanQueue,
-    pub(super) listen: SocketAddr,
+    /// Its sockets on the S3 address; at least one.
+    pub(super) listeners: Vec<TcpListener>,
     /// The peer address of a cluster member.
     pub(super) peer_listen: Option<SocketAddr>,
     /// The Unix socket that all shards accept from.
@@ -61,28 +62,25 @@ pub(super) struct Start {
     pub(super) signals: Arc<Signals>,
 }
 
-/// Starts a shard on its thread and waits until it listens; gives its address.
-pub(super) fn spawn(
-    thread: IdleThread,
-    start: Start,
-) -> Result<(SocketAddr, ShardThread), StartError> {
+/// Starts a shard on its thread and waits until it accepts connections.
+pub(super) fn spawn(thread: IdleThread, start: Start) -> Result<ShardThread, StartError> {
     let (ready, started) = mpsc::channel();
     let shard = start.id.0;
     let failed = |cause| StartError::Shard { shard, cause };
     let thread = thread.run(move |ring| live(start, ring, &ready));
-    let (endpoint, doorbell) = started
+    let doorbell = started
         .recv()
         .map_err(|_| failed(io::Error::other("its thread ended before it was ready")))??;
-    Ok((endpoint, ShardThread { thread, doorbell }))
+    Ok(ShardThread { thread, doorbell })
 }
 
-type Ready = Result<(SocketAddr, Doorbell), StartError>;
+type Ready = Result<Doorbell, StartError>;
 
 fn live(start: Start, ring: Box<dyn Ring>, ready: &mpsc::Sender<Ready>) {
     let signals = Arc::clone(&start.signals);
     let shard = match prepare(start, ring) {
-        Ok((shard, endpoint)) => {
-            let told = ready.send(Ok((endpoint, shard.reactor.doorbell())));
+        Ok(shard) => {
+            let told = ready.send(Ok(shard.reactor.doorbell()));
             if told.is_err() {
                 return;
             }
@@ -113,20 +111,20 @@ fn live(start: Start, ring: Box<dyn Ring>, ready: &mpsc::Sender<Ready>) {
 /// How long a shard that ends waits until what it keeps is durable.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(5);
 
-fn prepare(start: Start, ring: Box<dyn Ring>) -> Result<(Rc<Shard>, SocketAddr), StartError> {
+fn prepare(start: Start, ring: Box<dyn Ring>) -> Result<Rc<Shard>, StartError> {
     let shard = start.id.0;
     let failed = |cause| StartError::Shard { shard, cause };
     let reactor = Reactor::new(ring, start.plan.clock().clone());
-    let listen = |cause| StartError::Listen { address: start.listen, cause };
-    let listener = reactor.listen(start.listen).map_err(listen)?;
-    let endpoint = listener.local_address().map_err(listen)?;
+    let listeners = start.listeners.into_iter().map(|socket| reactor.adopt_listener(socket));
+    let mut listeners = listeners.collect::<io::Result<Vec<_>>>().map_err(failed)?;
+    let listener = listeners.pop().expect("each shard has a listener");
     let peers = start.peer_listen.map(|address| listen_for_peers(&reactor, address)).transpose()?;
     let Start { id, seat, counters, devices, orders, plan, signals, unix, nbd, limits, .. } = start;
     let unix = unix.map(|unix| reactor.listen_unix(unix)).transpose().map_err(failed)?;
     let parts = ShardParts { id, seat, counters, devices, reactor };
     let shard = plan.assemble(parts, listener).map_err(failed)?;
     connection::join_balancer(&shard, start.balancer);
-    if let Some(listener) = unix {
+    for listener in listeners.into_iter().chain(unix) {
         tasks::accept(&shard, listener);
     }
     if let Some(listeners) = nbd {
@@ -142,8 +140,9 @@ fn prepare(start: Start, ring: Box<dyn Ring>) -> Result<(Rc<Shard>, SocketAddr),
     }
     shard.spawn_caller(scan::serve(Rc::clone(&shard), start.scans));
     shard.spawn(super::live::follow_limits(Rc::clone(&shard), limits));
-    shard.spawn(drain::follow(Rc::clone(&shard), signals.stage.subscribe()));
-    Ok((shard, endpoint))
+    let (shutdown, finishing) = (signals.shutdown.subscribe(), signals.finishing.subscribe());
+    shard.spawn(drain::follow(Rc::clone(&shard), shutdown, finishing));
+    Ok(shard)
 }
 
 fn listen_for_peers(reactor: &Reactor, address: SocketAddr) -> Result<Listener, StartError> {

@@ -21,7 +21,7 @@ pub fn check<W: Write>(config: &Config, page: &mut W) -> io::Result<bool> {
         writeln!(page, "warning: {warning}\n")?;
     }
     writeln!(page, "# Machine\n")?;
-    let would_start = match super::probe(config) {
+    let would_start = match super::probe(config, &Default::default()) {
         Ok(report) => {
             write_findings(page, &report.findings)?;
             let shards = nilas_base::counted(config.server.shard_count.into(), "shard");

@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::SocketAddr;
 
 use nilas_config::{Config, UnixSocketConfig};
+use nilas_service::systemd::{KeptListeners, Port};
 use nilas_shards::Finding;
 
 use super::{port, unix_socket};
@@ -35,6 +36,17 @@ pub(super) fn all(config: &Config) -> Vec<Listener<'_>> {
     });
     let all = fixed.into_iter().map(|(key, address)| (key.to_owned(), address)).chain(proxies);
     all.filter_map(|(key, address)| Some(Listener { key, address: address? })).collect()
+}
+
+/// Closes the kept listeners that `config` does not name, and probes the addresses that have none.
+pub(super) fn probe(config: &Config, kept: &KeptListeners) -> Vec<Finding> {
+    let proxies = config.catalogs.iter().filter_map(|catalog| catalog.proxy.as_ref());
+    let mut wanted: Vec<_> = proxies.map(|proxy| (Port::CatalogProxy, proxy.listen)).collect();
+    wanted.push((Port::S3, config.server.listen));
+    kept.retain(&wanted);
+    let mut listeners = all(config);
+    listeners.retain(|it| !matches!(it.address, Address::Tcp(address) if kept.has(address)));
+    listeners.iter().filter_map(Listener::probe).collect()
 }
 
 impl Listener<'_> {

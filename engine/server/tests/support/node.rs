@@ -195,5 +195,5 @@ fn start_on(directory: &Path, ring: RingBody, flags: &[&str]) -> Node {
     if !flags.contains(&"--credentials.access_key") {
         config.credentials.insert(0, nilas_config::ClientCredential::new(ACCESS_KEY, SECRET_KEY));
     }
-    Node::start(&config, ring).unwrap_or_else(|error| panic!("{error}"))
+    Node::start(&config, ring, &Default::default()).unwrap_or_else(|error| panic!("{error}"))
 }

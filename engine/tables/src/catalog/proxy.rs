@@ -36,6 +36,7 @@ use nilas_catalog_client::{CatalogSettings, Locations, ProxySettings};
 use nilas_iceberg::catalog::{Envelope, Resource, TableFolders, TableName};
 use nilas_origin::Connector;
 use nilas_service::access::SessionIssuer;
+use nilas_service::systemd::KeptListeners;
 
 use super::Catalogs;
 use super::client::Root;
@@ -68,6 +69,8 @@ pub struct ProxyContext {
     /// Makes commits wait only for their own files. They then use `barrier` only if neither their files nor their
     /// tables' folders are known.
     pub file_barrier: Option<FileBarrier>,
+    /// Opens the proxies' sockets, or has them from the previous process.
+    pub listeners: KeptListeners,
 }
 
 struct Proxy {

@@ -86,7 +86,8 @@ fn receive<T: DeserializeOwned>(output: &mut impl BufRead) -> Result<T, Box<dyn 
 /// The member's own side: runs a node until standard input is closed.
 pub(crate) fn serve(config: &Path) -> Result<(), Box<dyn Error>> {
     let config = load_config(vec!["--config".to_owned(), config.display().to_string()])?;
-    let node = Node::start(&config, startup::probe(&config)?.ring)?;
+    let kept = Default::default();
+    let node = Node::start(&config, startup::probe(&config, &kept)?.ring, &kept)?;
     let (cluster, peer) =
         node.cluster().zip(node.peer_endpoint()).ok_or("the configuration has no [cluster]")?;
     send(&Addresses { s3: node.endpoint(), peer, dashboard_url: serve_admin(&config, &node)? })?;

@@ -31,6 +31,8 @@ pub struct Link {
     /// Set when a TLS handshake begins. Boxed, so that a plain connection stays small.
     pub(super) tls: OnceCell<Box<TlsLayer>>,
     pub(super) is_idle: Cell<bool>,
+    /// Whether it is sending the response to a `Range: bytes=N-`.
+    pub(super) is_open_ended: Cell<bool>,
     /// Whether the connection will end with a reset.
     pub(super) is_reset: Cell<bool>,
     /// The scarce memory that the current send holds.
@@ -80,6 +82,7 @@ impl Link {
             socket,
             tls: OnceCell::new(),
             is_idle: Cell::new(true),
+            is_open_ended: Cell::new(false),
             is_reset: Cell::new(false),
             sending: Cell::default(),
             ahead: Cell::default(),
@@ -92,12 +95,25 @@ impl Link {
         self.progress.get().is_some()
     }
 
-    /// Ends the connection if it is between two requests.
-    pub(crate) fn close_if_idle(&self) {
-        if self.is_idle.get() {
-            // This fails only if the connection is already closed.
-            let _ = self.socket.shutdown(Shutdown::Both);
-        }
+    /// Whether the connection is between two requests.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.is_idle.get()
+    }
+
+    pub(crate) fn is_open_ended(&self) -> bool {
+        self.is_open_ended.get()
+    }
+
+    /// Ends the connection once the bytes that were sent are delivered.
+    pub(crate) fn close(&self) {
+        // This fails only if the connection is already closed.
+        let _ = self.socket.shutdown(Shutdown::Both);
+    }
+
+    /// Resets the connection now.
+    pub(crate) fn disconnect(&self) {
+        // After a failure, the connection is merely waited for.
+        self.is_reset.set(self.socket.disconnect().is_ok() || self.is_reset.get());
     }
 
     /// Records which scarce memory the next send will hold.
@@ -216,10 +232,10 @@ impl Links {
         self.links.push(Rc::downgrade(link));
     }
 
-    /// The connections that are between two requests.
-    pub(crate) fn idle(&self) -> Vec<Weak<Link>> {
-        let is_idle = |link: &&Weak<Link>| link.upgrade().is_some_and(|link| link.is_idle.get());
-        self.links.iter().filter(is_idle).cloned().collect()
+    /// The connections for which `applies` holds.
+    pub(crate) fn select(&self, applies: fn(&Link) -> bool) -> Vec<Weak<Link>> {
+        let is_selected = |link: &&Weak<Link>| link.upgrade().is_some_and(|link| applies(&link));
+        self.links.iter().filter(is_selected).cloned().collect()
     }
 
     /// The longest stall among the connections that hold `scarce`.

@@ -51,7 +51,9 @@ impl Fixture {
             &format!("--write_back.path={}", directory.path().display()),
             &format!("--log.audit_file={}/audit", directory.path().display()),
         ]);
-        let started = tokio::task::spawn_blocking(move || Node::start(&config, RingBody::Epoll));
+        let started = tokio::task::spawn_blocking(move || {
+            Node::start(&config, RingBody::Epoll, &Default::default())
+        });
         let (node, server) = (started.await.unwrap().unwrap(), serve(admin_flags).await);
         server.state.show_view(NodeView::of(&node));
         server.lifecycle.advance(Phase::Ready);

@@ -11,6 +11,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use nilas_catalog_client::{CatalogSettings, ProxySettings};
+use nilas_service::systemd::Port;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{sleep, timeout};
@@ -52,7 +53,9 @@ impl ProxyServer {
         context: &ProxyContext,
     ) -> Result<ProxyServer, String> {
         let bind = || -> std::io::Result<_> {
-            let listener = std::net::TcpListener::bind(own.listen)?;
+            let bind = std::net::TcpListener::bind;
+            let listener =
+                context.listeners.listen(Port::CatalogProxy, own.listen, 1, bind)?.remove(0);
             listener.set_nonblocking(true)?;
             Ok((listener.local_addr()?, TcpListener::from_std(listener)?))
         };

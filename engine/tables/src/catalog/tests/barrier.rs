@@ -43,6 +43,7 @@ impl Proxied {
             authorisation_ttl: NEVER,
             barrier: Some(barrier),
             file_barrier: None,
+            listeners: Default::default(),
         };
         let proxy = watch.catalogs.start_proxies(&context).unwrap().remove(0);
         Proxied { stub, proxy, barriers, _watch: watch }
