@@ -8,12 +8,14 @@
 //! - `commit` compares one snapshot with its parent.
 //! - `gap` infers commits that were never seen.
 //! - `lineage` finds how `main` moved.
+//! - `lists` compares two lists of manifests.
 //! - `reuse` finds paths that were rewritten.
 
 mod added;
 mod commit;
 mod gap;
 mod lineage;
+mod lists;
 #[cfg(test)]
 mod model;
 mod reuse;
@@ -35,6 +37,7 @@ pub use commit::Commit;
 pub(crate) use commit::commits;
 pub use gap::commits_across_gaps;
 pub(crate) use lineage::Lineage;
+pub(crate) use lists::ListChange;
 #[cfg(test)]
 pub(crate) use model::supplied;
 pub use reuse::{

@@ -355,6 +355,15 @@ impl TableState {
         loaded.flat_map(|manifest| manifest.live_files()).map(|(_, file)| file)
     }
 
+    /// The current snapshot's loaded manifests, each with its entry in the list.
+    pub(crate) fn current_manifests(
+        &self,
+    ) -> impl Iterator<Item = (&Arc<ManifestFile>, &Arc<Manifest>)> {
+        let list = self.metadata.current().and_then(|snapshot| self.list(snapshot));
+        let listed = list.into_iter().flat_map(|list| &list.manifests);
+        listed.filter_map(|file| Some((file, self.manifest(&file.path)?)))
+    }
+
     /// The live files in the current snapshot's loaded manifests.
     pub fn current_files(&self) -> impl Iterator<Item = File<'_>> {
         self.metadata.current().into_iter().flat_map(|snapshot| self.files_of(snapshot))

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use nilas_base::{HashMap, HashSet};
 
-use super::{FileRef, in_order, live_keys};
-use crate::manifest::{FilePath, Manifest, ManifestFile};
+use super::{FileRef, ListChange, in_order, live_keys};
+use crate::manifest::FilePath;
 use crate::state::TableState;
 
 /// The files that the current snapshot of `new` has, and that of `old` has not. Without `old`, all of its files.
 pub fn added_to_main(old: Option<&TableState>, new: &TableState) -> Vec<FileRef> {
-    let old: Vec<_> = old.into_iter().flat_map(current_manifests).collect();
-    let new: Vec<_> = current_manifests(new).collect();
-    let (new_manifests, old_manifests) = (only_in(&new, &old), only_in(&old, &new));
+    let lists = ListChange::of_main(old, new);
+    let new_manifests: Vec<_> = lists.added.iter().filter_map(|it| new.manifest(it)).collect();
+    let old_manifests: Vec<_> = lists.removed.iter().filter_map(|it| old?.manifest(it)).collect();
     let (mut added, kept) = (live_keys(&new_manifests), live_keys(&old_manifests));
     added.retain(|key, _| !kept.contains_key(key));
     in_order(&new_manifests, added)
@@ -27,7 +27,7 @@ pub fn added_since(state: &TableState, time_ms: i64) -> Vec<FileRef> {
         snapshots.map(|snapshot| (snapshot.id, snapshot.timestamp_ms > time_ms)).collect();
     let are_all_later = is_later.values().all(|is_later| *is_later);
     let mut added = Vec::new();
-    for (listed, manifest) in current_manifests(state) {
+    for (listed, manifest) in state.current_manifests() {
         for (index, file) in manifest.live_files() {
             let snapshot_id = file.snapshot_id.or(listed.added_snapshot_id);
             if snapshot_id.and_then(|id| is_later.get(&id).copied()).unwrap_or(are_all_later) {
@@ -48,19 +48,4 @@ pub fn current_among<'a>(
         return wanted;
     }
     state.current_files().map(|file| file.path).filter(|path| wanted.contains(path)).collect()
-}
-
-/// A manifest and its entry in a list.
-type Listed<'a> = (&'a Arc<ManifestFile>, &'a Arc<Manifest>);
-
-/// The loaded manifests of the current snapshot.
-fn current_manifests(state: &TableState) -> impl Iterator<Item = Listed<'_>> {
-    let list = state.metadata().current().and_then(|snapshot| state.list(snapshot));
-    let listed = list.into_iter().flat_map(|list| &list.manifests);
-    listed.filter_map(|file| Some((file, state.manifest(&file.path)?)))
-}
-
-fn only_in<'a>(one: &[Listed<'a>], other: &[Listed<'_>]) -> Vec<&'a Arc<Manifest>> {
-    let others: HashSet<&str> = other.iter().map(|(file, _)| &*file.path).collect();
-    one.iter().filter(|(file, _)| !others.contains(&*file.path)).map(|it| it.1).collect()
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use nilas_base::{HashMap, HashSet, counted};
 
-use super::{FileRef, in_order, live_keys};
+use super::{FileRef, ListChange, in_order, live_keys};
 use crate::fault::Fault;
 use crate::manifest::{Content, FileStatus, Manifest, ManifestFile, ManifestList};
 use crate::metadata::{Operation, Snapshot, Summary};
@@ -193,21 +193,13 @@ impl Lists<'_> {
         list: &ManifestList,
         parent: &[Arc<ManifestFile>],
     ) -> Option<(Vec<FileRef>, Vec<FileRef>)> {
-        let new_manifests = self.only_in(&list.manifests, parent)?;
-        let old_manifests = self.only_in(parent, &list.manifests)?;
+        let lists = ListChange::between(parent, &list.manifests);
+        let load =
+            |paths: &[&str]| paths.iter().map(|it| self.manifest(it)).collect::<Option<Vec<_>>>();
+        let (new_manifests, old_manifests) = (load(&lists.added)?, load(&lists.removed)?);
         let (mut added, mut removed) = (live_keys(&new_manifests), live_keys(&old_manifests));
         added.retain(|key, _| removed.remove(key).is_none());
         Some((in_order(&new_manifests, added), in_order(&old_manifests, removed)))
-    }
-
-    fn only_in(
-        &self,
-        one: &[Arc<ManifestFile>],
-        other: &[Arc<ManifestFile>],
-    ) -> Option<Vec<&Arc<Manifest>>> {
-        let others: HashSet<&str> = other.iter().map(|file| &*file.path).collect();
-        let only = one.iter().filter(|file| !others.contains(&*file.path));
-        only.map(|file| self.manifest(&file.path)).collect()
     }
 
     fn manifest(&self, path: &str) -> Option<&Arc<Manifest>> {

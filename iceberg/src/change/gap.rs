@@ -3,14 +3,13 @@
 //! either side of it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use nilas_base::{HashMap, HashSet};
 
 use super::commit::{Commit, Shown, commits};
-use super::{FileRef, in_order, live_keys};
-use crate::manifest::{Content, FileKey, FileStatus, Manifest};
-use crate::metadata::{Operation, Snapshot};
+use super::{FileRef, ListChange, in_order, live_keys};
+use crate::manifest::{Content, FileKey, FileStatus};
+use crate::metadata::Operation;
 use crate::state::TableState;
 
 /// Like [`commits`], but where the history of `main` does not lead back to `old`, the first visible commit is compared
@@ -32,8 +31,11 @@ pub fn commits_across_gaps(old: &TableState, new: &TableState) -> Vec<Commit> {
 /// The commits from the current snapshot of `old` up to `visible`; `None` if a manifest is missing.
 fn bridge(old: &TableState, new: &TableState, visible: &Commit) -> Option<Vec<Commit>> {
     let (from, to) = (old.metadata().current()?, new.metadata().snapshot(visible.snapshot_id)?);
-    let (new_manifests, old_manifests) =
-        (only_in((new, to), (old, from))?, only_in((old, from), (new, to))?);
+    let lists = ListChange::between(&old.list(from)?.manifests, &new.list(to)?.manifests);
+    let new_manifests =
+        lists.added.iter().map(|it| new.manifest(it)).collect::<Option<Vec<_>>>()?;
+    let old_manifests =
+        lists.removed.iter().map(|it| old.manifest(it)).collect::<Option<Vec<_>>>()?;
     let (mut added, mut removed) = (live_keys(&new_manifests), live_keys(&old_manifests));
     added.retain(|key, _| removed.remove(key).is_none());
     let mut by_snapshot: BTreeMap<i64, Vec<FileRef>> = BTreeMap::new();
@@ -99,15 +101,4 @@ fn compactions(added: &BTreeMap<i64, Vec<FileRef>>, removed: &[FileRef]) -> Vec<
     }
     let shrunk: HashSet<&str> = partitions(removed).collect();
     those(&|files| partitions(files).any(|partition| shrunk.contains(partition)))
-}
-
-/// The manifests of one snapshot that another does not have.
-fn only_in<'a>(
-    (state, snapshot): (&'a TableState, &Snapshot),
-    (other_state, other): (&TableState, &Snapshot),
-) -> Option<Vec<&'a Arc<Manifest>>> {
-    let others: HashSet<&str> =
-        other_state.list(other)?.manifests.iter().map(|file| &*file.path).collect();
-    let only = state.list(snapshot)?.manifests.iter().filter(|it| !others.contains(&*it.path));
-    only.map(|file| state.manifest(&file.path)).collect()
 }
