@@ -26,7 +26,7 @@ use nilas_base::UnixMillis;
 
 pub use demand::Demand;
 pub use inheritance::{Heir, NewPartitions, TableDemand};
-pub use partition::{Sizes, data_bytes};
+pub use partition::{SizeChange, Sizes};
 pub use tally::{Counted, Tally};
 
 /// The field id of bytes whose column is not known: ORC, Avro, Parquet without a readable footer or without ids.

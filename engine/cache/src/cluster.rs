@@ -29,7 +29,7 @@ pub(crate) mod view;
 pub use admission::too_old_message;
 pub use local::ShardCluster;
 pub(crate) use local::{Route, route};
-pub use service::{CallError, LiveMember, PeerService};
+pub use service::{CallError, LiveMember, PeerService, Place};
 pub use status::MemberStatus;
 
 use std::net::SocketAddr;

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use nilas_base::{Clock, HashSet};
 use nilas_iceberg::change::{self, Commit, FileRef, is_another_table};
 use nilas_iceberg::heat::transition::{self, Predecessor};
-use nilas_iceberg::heat::{Heir, NewPartitions, Sizes, TableDemand, data_bytes};
+use nilas_iceberg::heat::{Heir, NewPartitions, SizeChange, Sizes, TableDemand};
 use nilas_iceberg::state::TableState;
 use nilas_service::settings::Prefetch;
 
@@ -221,14 +221,17 @@ impl Prefetcher {
     /// Brings the table's allowance and heat up to date, and returns the added files that inherit heat.
     fn heirs(&self, table: &mut Followed, update: &Update<'_>) -> Vec<Heir> {
         let (metadata, passes_min) = (update.new.metadata(), self.heat.settings().passes_min);
-        let (before, after) = (update.sizes_before(), data_bytes(update.new.current_files()));
+        let SizeChange { before, after } = match update.old {
+            Some(old) => SizeChange::between(old, update.new),
+            None => SizeChange::of_added(update.new, &update.added),
+        };
         let hot_bytes = |sizes: &Sizes<'_>| {
             self.heat.look(|it, now| {
                 TableDemand::new(it, metadata, now).hot_file_bytes(sizes, passes_min)
             })
         };
         // Each member sees only its own clients' reads, but prefetches for all.
-        let read_bytes = update.read_bytes * self.catalogs.member_count() as f64;
+        let read_bytes = update.read_bytes * f64::from(self.catalogs.place().members);
         table.allowance.note_reads(read_bytes, || match hot_bytes(&before) {
             0.0 => hot_bytes(&after),
             bytes => bytes,
@@ -267,16 +270,5 @@ impl Followed {
             self.allowance.note_prefetch(file_bytes, job.loaded_bytes());
         }
         self.running.extract_if(.., |(_, heirs)| is_chosen(heirs)).flat_map(|it| it.1).collect()
-    }
-}
-
-impl Update<'_> {
-    /// Without an old state, the files that were not added stand for it.
-    fn sizes_before(&self) -> Sizes<'_> {
-        if let Some(old) = self.old {
-            return data_bytes(old.current_files());
-        }
-        let added: HashSet<_> = self.added.iter().map(|it| it.file().path).collect();
-        data_bytes(self.new.current_files().filter(|file| !added.contains(&file.path)))
     }
 }

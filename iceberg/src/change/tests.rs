@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use super::model::{Key, Model, key, supplied};
 use super::*;
 use crate::fault::Fault;
+use crate::heat::SizeChange;
 use crate::manifest::sample::{SampleFile, SampleListed, SampleManifest, write_list};
 use crate::metadata::Operation;
 
@@ -63,10 +64,17 @@ fn check(old: &Poll, new: &Poll) {
     check_commits(&change, old, new);
     check_lineage(change.lineage, old, new);
     check_sharing(old, new);
+    check_sizes(&old.state, &new.state);
     // The model never uses a path twice, so nothing may be revalidated.
     assert!(!contradicts(old.state.metadata(), new.state.metadata()));
     assert!(!has_resized_manifest(&old.state, &new.state));
     assert!(keys(&rewritten_files(&old.state, &new.state)).is_empty());
+}
+
+/// Sizes that are found by manifest equal those of a pass over each state.
+fn check_sizes<'a>(old: &'a TableState, new: &'a TableState) {
+    let alone = |state| SizeChange::of_added(state, &[]).after;
+    assert_eq!(SizeChange::between(old, new), SizeChange { before: alone(old), after: alone(new) });
 }
 
 fn check_commits(change: &Change, old: &Poll, new: &Poll) {

@@ -40,7 +40,27 @@ pub struct LiveMember {
     pub is_draining: bool,
 }
 
+/// This node's place among the live members, which all order alike.
+#[derive(Clone, Copy, Debug)]
+pub struct Place {
+    pub members: u32,
+    pub position: u32,
+}
+
+impl Place {
+    pub const ALONE: Place = Place { members: 1, position: 0 };
+}
+
 impl Cluster {
+    /// Copies nothing, so it may be called often.
+    pub fn place(&self) -> Place {
+        let entries = &self.view().entries;
+        match entries.iter().position(|entry| entry.peer.is_none()) {
+            Some(position) => Place { members: entries.len() as u32, position: position as u32 },
+            None => Place::ALONE,
+        }
+    }
+
     /// The live members by name, this node among them.
     pub fn live_members(&self) -> Vec<LiveMember> {
         let view = self.view();

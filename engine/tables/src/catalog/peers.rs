@@ -1,13 +1,14 @@
 //! Commit hints between the members of a cluster. A hint from the admin port, the catalog proxy or a quick poll goes
 //! to every member. A hint from a member is applied and goes no further.
 
-use nilas_cache::cluster::Cluster;
+use std::sync::OnceLock;
+
+use nilas_cache::cluster::{Cluster, Place};
 use nilas_iceberg::catalog::{Namespace, TableName};
 use nilas_net::peer::Hint;
 use tokio::sync::mpsc;
 
 use super::Catalogs;
-use super::quick::Place;
 
 /// Clients choose table names, and a hint must fit into one frame. Members find a longer name at their next poll.
 const NAME_BYTES_MAX: usize = 4096;
@@ -23,14 +24,8 @@ pub(super) fn send(cluster: &Cluster, catalog: &str, table: &TableName) {
     }
 }
 
-/// This node's place among the live members, which all order alike.
-pub(super) fn place(cluster: &Cluster) -> Place {
-    let members = cluster.live_members();
-    let position = members.iter().position(|member| member.is_self);
-    position.map_or(Place::ALONE, |position| Place {
-        members: members.len() as u32,
-        position: position as u32,
-    })
+pub(super) fn place(cluster: &OnceLock<Cluster>) -> Place {
+    cluster.get().map_or(Place::ALONE, Cluster::place)
 }
 
 /// A hint for a catalog that this node does not have is ignored.

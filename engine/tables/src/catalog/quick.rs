@@ -14,6 +14,7 @@ use std::cmp::Ordering;
 use std::time::Duration;
 
 use nilas_base::{HashMap, Monotonic, UnixMillis, doubled};
+use nilas_cache::cluster::Place;
 use nilas_iceberg::catalog::TableName;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -45,17 +46,6 @@ pub(crate) struct TableUse {
     pub(crate) has_unlisted: bool,
     /// The age of the table's metadata, by its writer's clock.
     pub(crate) metadata_age: Duration,
-}
-
-/// This node's place among the members that share the budget.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
-    pub(super) members: u32,
-    pub(super) position: u32,
-}
-
-impl Place {
-    pub(super) const ALONE: Place = Place { members: 1, position: 0 };
 }
 
 /// Why a table gets a quick poll.

@@ -4,7 +4,7 @@
 use std::sync::{Arc, OnceLock};
 
 use nilas_base::{Clock, Rng, Secret};
-use nilas_cache::cluster::Cluster;
+use nilas_cache::cluster::{Cluster, Place};
 use nilas_cache::port::pressure::Pressure;
 use nilas_catalog_client::CatalogSettings;
 use nilas_iceberg::catalog::TableName;
@@ -122,9 +122,9 @@ impl Catalogs {
         self.latest.of(catalog, table)
     }
 
-    /// The number of nodes that watch these catalogs together.
-    pub(crate) fn member_count(&self) -> usize {
-        self.cluster.get().map_or(1, |cluster| cluster.live_members().len().max(1))
+    /// This node's place among those that watch these catalogs together.
+    pub(crate) fn place(&self) -> Place {
+        peers::place(&self.cluster)
     }
 
     /// Exchanges hints with the members of `cluster` from now on. Only the first call has an effect.

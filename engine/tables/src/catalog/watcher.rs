@@ -2,10 +2,12 @@
 //! every change. Requests run concurrently, up to a limit, and this loop handles their results one
 //! at a time.
 //!
-//! Incomplete information removes nothing: a table is dropped only after a 404, or after a complete
-//! listing that lacks it.
+//! `request` sends the requests, `tables` decides which tables are watched, and `loads` handles a
+//! table's new metadata and credentials.
 
+mod loads;
 mod request;
+mod tables;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -14,32 +16,22 @@ use std::time::Duration;
 use nilas_base::{Clock, HashMap, Monotonic, Rng};
 use nilas_cache::cluster::Cluster;
 use nilas_catalog_client::CatalogSettings;
-use nilas_iceberg::catalog::{
-    Listed, LoadedTable, Routes, StorageCredentials, TableAnswer, TableName,
-};
-use nilas_iceberg::change::{is_numbered_metadata, table_version};
+use nilas_iceberg::catalog::{Routes, StorageCredentials, TableAnswer, TableName};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::{Id, JoinError, JoinSet};
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::client::Client;
 use super::discovery;
-use super::event::{CatalogEvent, TableSeen};
+use super::event::CatalogEvent;
 use super::hint::HintQueue;
 use super::peers;
 use super::probe::login_cure;
-use super::quick::{Place, Reason, TableUse};
+use super::quick::{Reason, TableUse};
 use super::schedule::{Ended, Intervals, Schedule, Task};
-use super::status::{CatalogCount, CatalogStatus, TableStatus};
+use super::status::{CatalogCount, CatalogStatus};
 use super::trouble::{Trouble, is_login_failure};
 use request::{Found, Outcome, list, load, renew};
 
-/// The lifetime assumed for vended credentials that state no expiry. It is the minimum that AWS issues.
-const CREDENTIALS_LIFE_ASSUMED: Duration = Duration::from_secs(15 * 60);
-/// How long before their expiry credentials are renewed, capped at a third of their lifetime.
-const RENEWAL_BEFORE_END: Duration = Duration::from_secs(5 * 60);
-/// The minimum time between two renewals, whatever expiry the catalog states, unless the poll interval is shorter.
-const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// How long the watcher sleeps when nothing is scheduled, and its shortest sleep.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 const SLEEP_MIN: Duration = Duration::from_millis(1);
@@ -255,98 +247,6 @@ impl Watcher {
         }
     }
 
-    /// Starts to poll the named tables, ahead of the first listing.
-    async fn start_named(&mut self, routes: Routes) -> Result<(), ChannelClosed> {
-        self.routes = Some(Arc::new(routes));
-        let now = self.clock.now();
-        self.schedule.set(Task::List, now.after(SLEEP_MIN));
-        if self.named.clone().into_iter().all(|table| self.adopt(table, now)) {
-            return Ok(());
-        }
-        let cause = "catalog.include names more tables than catalog.tables_max; raise that limit";
-        self.report_error(None, cause.to_owned()).await
-    }
-
-    /// Polls the named tables whose existence may have changed: a listing can hide a table that loads.
-    fn recheck_named(&mut self, listed: &Listed) {
-        // If a level or name contains a dot, the listing shows where the namespace really ends.
-        let unlisted = self.named.iter().filter(|name| !listed.tables.contains(name));
-        let unlisted: BTreeSet<String> = unlisted.map(ToString::to_string).collect();
-        let misread =
-            listed.tables.iter().map(ToString::to_string).filter(|it| unlisted.contains(it));
-        for guess in misread.filter_map(|text| TableName::from_dotted(&text)) {
-            self.named.remove(&guess);
-            if self.absent.remove(&guess) {
-                self.schedule.forget(&Task::Load(guess));
-            }
-        }
-        for table in &self.named {
-            let is_seen = self.known.get(table).is_some_and(|known| known.state.is_some());
-            if self.absent.contains(table) || (is_seen && listed.is_gone(table)) {
-                self.schedule.expedite(Task::Load(table.clone()), self.clock.now());
-            }
-        }
-    }
-
-    async fn listed(&mut self, routes: Routes, listed: Listed) -> Result<(), ChannelClosed> {
-        self.status.count(CatalogCount::Listings);
-        self.status.succeeded(None, self.clock.wall());
-        self.recheck_named(&listed);
-        let is_gone = |name: &&TableName| {
-            listed.is_gone(name) && !self.named.contains(name) && !self.hinted.contains_key(*name)
-        };
-        let gone: Vec<TableName> = self.known.keys().filter(is_gone).cloned().collect();
-        for table in gone {
-            self.drop_table(table).await?;
-        }
-        let now = self.clock.now();
-        for table in listed.tables {
-            self.adopt(table, now);
-        }
-        for cause in &listed.troubles {
-            self.report_error(None, cause.clone()).await?;
-        }
-        let mut shown = self.status.shown();
-        let was_listed = shown.is_listed();
-        shown.listed_at = Some(self.clock.wall());
-        (shown.namespaces, shown.views) = (listed.namespaces, listed.views);
-        shown.listing_troubles = listed.troubles;
-        if shown.is_listed() && !was_listed {
-            self.completed.notify_one();
-        }
-        self.routes = Some(Arc::new(routes));
-        Ok(())
-    }
-
-    /// Starts to watch a table, unless it is already watched. Returns false if `tables_max` does not allow it.
-    fn adopt(&mut self, table: TableName, now: Monotonic) -> bool {
-        let task = Task::Load(table.clone());
-        if self.schedule.has(&task) {
-            return true;
-        }
-        if self.known.len() >= self.settings.tables_max && !self.known.contains_key(&table) {
-            return false;
-        }
-        self.track(table);
-        self.schedule.set(task, now);
-        true
-    }
-
-    fn track(&mut self, table: TableName) {
-        self.status.shown().tables.insert(table.clone(), TableStatus::default());
-        self.known.insert(table, Known::default());
-    }
-
-    fn hint(&mut self, table: TableName) {
-        let now = self.clock.now();
-        if self.routes.is_none() {
-            self.schedule.expedite(Task::List, now);
-        } else if self.settings.wants(&table) && self.adopt(table.clone(), now) {
-            self.hinted.insert(table.clone(), now);
-            self.schedule.expedite(Task::Load(table), now);
-        }
-    }
-
     fn note_uses(&mut self, uses: &[TableUse]) {
         self.update_place();
         for used in uses.iter().filter(|used| self.known.contains_key(&used.table)) {
@@ -355,86 +255,8 @@ impl Watcher {
     }
 
     fn update_place(&mut self) {
-        let place = self.cluster.get().map_or(Place::ALONE, peers::place);
+        let place = peers::place(&self.cluster);
         self.schedule.quick.set_place(place, self.clock.now(), self.clock.wall());
-    }
-
-    /// Passes a table's new version, or its end, to the proxy and perhaps to the other members.
-    fn changed(&mut self, table: &TableName, version: Option<&str>) {
-        self.status.proxy.invalidate(table);
-        if self.settings.proxy.is_some() {
-            self.status.proxy.versions.set_watched(table, version);
-        }
-        if self.schedule.quick.found_commit(table, self.clock.now())
-            && let Some(cluster) = self.cluster.get()
-        {
-            peers::send(cluster, &self.name, table);
-        }
-    }
-
-    async fn loaded(&mut self, table: TableName, loaded: LoadedTable) -> Result<(), ChannelClosed> {
-        let Some(known) = self.known.get_mut(&table) else { return Ok(()) };
-        let LoadedTable { etag, metadata_location, metadata, credentials, .. } = loaded;
-        // Some catalogs vend credentials unrequested. Use them only if the operator has enabled that.
-        let credentials = match self.settings.vended_credentials {
-            true => credentials,
-            false => StorageCredentials::default(),
-        };
-        let version = metadata_location.as_ref().map(|it| table_version(it, &metadata));
-        let state = match &version {
-            Some(version) => State::At(version.clone()),
-            None => State::Hash(xxh3_64(&metadata)),
-        };
-        // Many catalogs derive the ETag from the location, and would return 304 for a table that was created again.
-        known.etag = etag
-            .clone()
-            .filter(|_| !metadata_location.as_deref().is_some_and(is_numbered_metadata));
-        if known.state.as_ref() == Some(&state) {
-            self.schedule.quick.found_nothing(&table, metadata.len());
-            return self.update_credentials(table, credentials).await;
-        }
-        known.state = Some(state);
-        known.credentials = credentials.clone();
-        self.changed(&table, version.as_deref());
-        self.status.count(CatalogCount::TablesSeen);
-        self.plan_renewal(&table, &credentials);
-        let catalog = Arc::clone(&self.name);
-        let seen = TableSeen { catalog, table, etag, metadata_location, metadata, credentials };
-        self.emit(CatalogEvent::TableSeen(Box::new(seen))).await
-    }
-
-    /// Stores the credentials of a table whose metadata is unchanged, and emits an event if they are new.
-    async fn update_credentials(
-        &mut self,
-        table: TableName,
-        credentials: StorageCredentials,
-    ) -> Result<(), ChannelClosed> {
-        let Some(known) = self.known.get_mut(&table) else { return Ok(()) };
-        let is_new = known.credentials != credentials;
-        known.credentials.clone_from(&credentials);
-        self.plan_renewal(&table, &credentials);
-        if !is_new {
-            return Ok(());
-        }
-        self.status.count(CatalogCount::CredentialsRenewed);
-        let catalog = Arc::clone(&self.name);
-        self.emit(CatalogEvent::CredentialsRenewed { catalog, table, credentials }).await
-    }
-
-    /// Schedules a renewal before these credentials expire.
-    fn plan_renewal(&mut self, table: &TableName, credentials: &StorageCredentials) {
-        let task = Task::Renew(table.clone());
-        if credentials.is_empty() {
-            return self.schedule.forget(&task);
-        }
-        let now = self.clock.wall();
-        let known = credentials.expires_at();
-        let known = known.map(|end| Duration::from_millis(end.0.saturating_sub(now.0)));
-        let assumed = credentials.has_unknown_end().then_some(CREDENTIALS_LIFE_ASSUMED);
-        let life = known.into_iter().chain(assumed).min().unwrap_or(CREDENTIALS_LIFE_ASSUMED);
-        let wait = life - RENEWAL_BEFORE_END.min(life / 3);
-        let wait = wait.max(RENEWAL_INTERVAL_MIN.min(self.settings.poll_interval));
-        self.schedule.set(task, self.clock.now().after(wait));
     }
 
     async fn failed(
@@ -462,33 +284,6 @@ impl Watcher {
         };
         self.schedule.done(&task, ended, now);
         self.report_error(table, trouble.to_string()).await
-    }
-
-    async fn drop_table(&mut self, table: TableName) -> Result<(), ChannelClosed> {
-        let was_seen = self.known.remove(&table).is_some_and(|known| known.state.is_some());
-        if was_seen {
-            self.changed(&table, None);
-        }
-        self.schedule.quick.forget(&table);
-        if !self.named.contains(&table) {
-            self.schedule.forget(&Task::Load(table.clone()));
-        } else if self.absent.insert(table.clone()) {
-            tracing::warn!(
-                catalog = &*self.name,
-                table = table.to_string(),
-                "catalog.include names a table that does not exist; polling until it is created"
-            );
-        }
-        self.hinted.remove(&table);
-        self.schedule.forget(&Task::Renew(table.clone()));
-        if self.status.shown().tables.remove(&table).is_some() {
-            self.completed.notify_one();
-        }
-        if !was_seen {
-            return Ok(());
-        }
-        self.status.count(CatalogCount::TablesGone);
-        self.emit(CatalogEvent::TableGone { catalog: Arc::clone(&self.name), table }).await
     }
 
     async fn report_error(

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use nilas_base::{Monotonic, Rng, UnixMillis};
+use nilas_cache::cluster::Place;
 use nilas_iceberg::catalog::TableName;
 
-use crate::catalog::quick::{Place, REQUESTS_A_SECOND_MAX, TableUse};
+use crate::catalog::quick::{REQUESTS_A_SECOND_MAX, TableUse};
 use crate::catalog::schedule::{Ended, Intervals, Schedule, Task};
 
 const SECOND: Duration = Duration::from_secs(1);
