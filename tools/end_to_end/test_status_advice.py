@@ -64,6 +64,7 @@ def test_the_suggested_line_keeps_the_configured_globs_and_saves_the_requests(tm
         assert report(node)["revalidations"] == {"folders": [], "line": None, "withheld_because": None}
         revalidate(node, tmp_path, "archive/a.csv")
         revalidate(node, tmp_path, "few/a.csv", MANY - 1)
+        revalidate(node, tmp_path, "sales/day=1/_SUCCESS")
         for key, times in zip(keys, (60, 60, MANY), strict=True):
             revalidate(node, tmp_path, key, times)
         wait_for_folders({"sales/": 120, f"{odd}/": MANY}, node)
@@ -72,7 +73,7 @@ def test_the_suggested_line_keeps_the_configured_globs_and_saves_the_requests(tm
         assert re.search(r"^s3://objects/sales/ +120$", text, re.MULTILINE), text
         assert text.replace("\n", "").isprintable()
         globs = tomllib.loads(line)["immutable_globs"]
-        assert globs == ["objects/archive/**", "objects/sales/day=*/*.parquet", f"objects/{odd}/?*"]
+        assert globs == ["objects/archive/**", "objects/sales/day=*/*.parquet", f"objects/{odd}/0*"]
 
         assert node.stop() == 0
         config = tmp_path / "nilas.toml"

@@ -2,7 +2,8 @@
 //!
 //! A *folder* is `BUCKET/PATH/` without the partition folders (`day=1/`) at its end. Revalidations that found no change
 //! are counted under a glob such as `lake/sales/day=*/*.parquet`. It matches only keys of that folder, so it cannot
-//! cover another one that the node has never seen, such as a table's log.
+//! cover another one that the node has never seen, such as a table's log. Hidden files are not counted: jobs rewrite
+//! markers such as `_SUCCESS` beside files that never change.
 //!
 //! A change or a table's log *excludes* a folder. A full table drops its smallest count, but never an exclusion.
 
@@ -122,22 +123,27 @@ fn without_partitions(mut path: &str) -> &str {
 fn folder(bucket: &str, path: &str) -> Option<String> {
     let path = without_partitions(path);
     let mut segments = path.split_terminator('/');
-    if segments.clone().next_back() == Some("metadata")
-        || segments.any(|segment| segment.starts_with(['_', '.']))
-    {
+    if segments.clone().next_back() == Some("metadata") || segments.any(is_hidden) {
         return None;
     }
     Some([bucket, path].join("/")).filter(|it| is_literal(it) && it.len() <= NAME_BYTES_MAX)
+}
+
+/// As Hadoop, Hive and Spark define it.
+fn is_hidden(name: &str) -> bool {
+    name.starts_with(['_', '.'])
 }
 
 fn is_literal(text: &str) -> bool {
     !text.contains(GLOB_CHARACTERS)
 }
 
-/// Matches the files with the same ending in all partitions of an object's folder.
+/// Matches the files with the same ending in all partitions of an object's folder. Without an ending, it matches those
+/// with the same first character, and so no hidden file.
 fn glob(name: NameRef<'_>) -> Option<String> {
     let path = parent(name.key);
-    let file = Some(&name.key[path.len()..]).filter(|file| !file.is_empty())?;
+    let file = Some(&name.key[path.len()..]).filter(|file| !is_hidden(file))?;
+    let initial = file.chars().next()?;
     let mut glob = folder(name.bucket, path)?;
     for partition in path[without_partitions(path).len()..].split_terminator('/') {
         let (column, _) = partition.split_once('=').filter(|(column, _)| is_literal(column))?;
@@ -150,8 +156,8 @@ fn glob(name: NameRef<'_>) -> Option<String> {
     };
     match file.rsplit_once('.') {
         Some((_, ending)) if is_ending(ending) => glob.extend(["*.", ending]),
-        // The configuration warns of a final `/*`, which is often meant as `/**`.
-        _ => glob.push_str("?*"),
+        _ if initial.is_alphanumeric() => glob.extend([initial, '*']),
+        _ => return None,
     }
     Some(glob).filter(|glob| glob.len() <= NAME_BYTES_MAX)
 }
@@ -167,14 +173,18 @@ mod tests {
     }
 
     #[test]
-    fn a_glob_matches_its_object_and_no_key_of_another_folder() {
+    fn a_glob_matches_its_object_and_no_marker_or_key_of_another_folder() {
         let cases = [
             ("a.csv", Some("lake/*.csv")),
             ("day=1/a.csv", Some("lake/day=*/*.csv")),
-            ("sales/000000_0", Some("lake/sales/?*")),
+            ("sales/000000_0", Some("lake/sales/0*")),
+            ("sales/_SUCCESS", None),
+            ("sales/_manifest.json", None),
+            ("sales/.000000_0.crc", None),
+            ("sales/*", None),
             ("sales/day=*/hour=a=b/a.snappy.parquet", Some("lake/sales/day=*/hour=*/*.parquet")),
             ("env=test/sales/a.orc", Some("lake/env=test/sales/*.orc")),
-            ("sales//a.*", Some("lake/sales//?*")),
+            ("sales//a.*", Some("lake/sales//a*")),
             ("sales/", None),
             ("sa*es/a.csv", None),
             ("sales/d?y=1/a.csv", None),
@@ -187,6 +197,7 @@ mod tests {
             assert!(pattern.matches(&format!("lake/{key}")), "{key}");
             for (other, _) in cases.iter().filter(|it| pattern.matches(&format!("lake/{}", it.0))) {
                 assert_eq!(folder("lake", parent(other)), folder("lake", parent(key)), "{other}");
+                assert!(!is_hidden(&other[parent(other).len()..]), "{other}");
             }
         }
     }
@@ -210,7 +221,7 @@ mod tests {
         (0..2 * ROWS_MAX).for_each(|it| counts.count_unchanged(name(&format!("{it}/a"))));
         assert_eq!(counts.rows.len(), ROWS_MAX);
         assert_eq!(counts.rows["lake/changed/"].changed, 1);
-        assert_eq!(counts.rows["lake/large/?*"].unchanged, 2);
+        assert_eq!(counts.rows["lake/large/a*"].unchanged, 2);
         (1..ROWS_MAX).for_each(|it| counts.count_change(name(&format!("{it}/a"))));
         counts.count_unchanged(name("large/a"));
         assert!(!counts.has_overflowed);
