@@ -25,10 +25,20 @@ pub const WINDOW_BYTES: u64 = 64 << 10;
 /// The largest footer that is read, its last eight bytes included.
 pub(crate) const FOOTER_BYTES_MAX: u64 = 64 << 20;
 
+/// The least and the most of [`guess_bytes`].
+const GUESS_BYTES_MIN: u64 = 256 << 10;
+pub(crate) const GUESS_BYTES_MAX: u64 = 2 << 20;
+
 /// The metadata's length and the magic.
 const TRAILER_BYTES: u64 = 8;
 /// The magic at a file's beginning.
 pub(crate) const HEAD_BYTES: u64 = 4;
+
+/// How much of a file's end engines read to find its footer. Polars, and DuckDB for a large file, read 256 KiB.
+/// ClickHouse reads a hundredth of the file, up to 2 MiB (see its `input_format_parquet_footer_read_size`).
+pub fn guess_bytes(file_bytes: u64) -> u64 {
+    (file_bytes / 100).clamp(GUESS_BYTES_MIN, GUESS_BYTES_MAX).min(file_bytes)
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FooterRead {

@@ -10,6 +10,7 @@ from lakehouse.cluster import Cluster
 from lakehouse.handmade import EQUALITY_DELETES, POSITION_DELETES, Table
 from lakehouse.scripted_catalog import ScriptedCatalog
 from lakehouse.seaweed import OBJECT_BUCKET
+from lakehouse.stream_reader import ColumnarFile
 from lakehouse.watch import HINT_SECRET, heat, hint_at, known, wait_for_jobs, wait_until_warm
 from test_heat import MIB, SECONDS_MAX, Lake, two_columns
 
@@ -56,6 +57,21 @@ def test_the_delete_files_of_an_upsert_are_warm_for_a_reader_of_one_narrow_colum
     lake.table.commit(deletes, operation="overwrite")
     lake.tell()
     assert fetched(lake, deletes, mark) == [1000, 1000, 0]
+
+
+def test_clickhouses_search_for_a_footer_is_prefetched_and_is_no_heat(lake):
+    columnar = ColumnarFile(columns=32, row_groups=1, chunk_bytes=MIB)
+    size_bytes, (start, end) = len(columnar.body), columnar.span(0, 0, 0)
+    old = lake.commit(lake.file(form="PARQUET", body=columnar.body))
+    lake.start()
+    # As for a file of 150 MiB.
+    lake.read(old, size_bytes - 3 * MIB // 2, size_bytes - 1)
+    lake.read(old, start, end - 1)
+    until("it is counted", lambda: lake.heat()["columns"], SECONDS_MAX)
+    assert [it["field_id"] for it in lake.heat()["columns"]] == [1]
+    new = lake.commit(lake.file(form="PARQUET", body=columnar.body))
+    wait_for_jobs(lake.node)
+    assert lake.read(new, size_bytes - size_bytes // 100, size_bytes - 1) == 0
 
 
 @pytest.mark.parametrize("is_drop_seen", [False, True])

@@ -19,7 +19,7 @@ use super::faults::JobFault;
 use super::footers::Footers;
 use super::plan;
 use super::registry::{FAILURES_SHOWN_MAX, Registry, TableId};
-use super::work::{Progress, Want, Work, WorkFile};
+use super::work::{Padding, Progress, Want, Work, WorkFile};
 
 /// The number of jobs that are remembered. The oldest finished job is removed first.
 const JOBS_MAX: usize = 256;
@@ -153,6 +153,7 @@ pub(super) struct JobHandle {
     number: u64,
     task: AbortHandle,
     loaded_bytes: Arc<AtomicU64>,
+    pub(super) padding: Arc<Padding>,
 }
 
 impl JobHandle {
@@ -215,12 +216,18 @@ impl Jobs {
         let (jobs, number) = (self.clone(), self.enter(table, Cause::Prefetch, &work)?.number);
         self.known().prefetches.begun += 1;
         let loaded_bytes = Arc::<AtomicU64>::default();
-        let result = Arc::clone(&loaded_bytes);
+        let (result, padding) = (Arc::clone(&loaded_bytes), Arc::clone(&work.padding));
         let task = self.0.runtime.spawn(async move {
             jobs.run(number, work).await;
             result.store(jobs.get(number).map_or(0, |job| job.bytes_done), Ordering::Relaxed);
         });
-        Ok(JobHandle { jobs: self.clone(), number, task: task.abort_handle(), loaded_bytes })
+        Ok(JobHandle {
+            jobs: self.clone(),
+            number,
+            task: task.abort_handle(),
+            loaded_bytes,
+            padding,
+        })
     }
 
     /// Returns the totals over all prefetches.

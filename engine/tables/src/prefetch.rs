@@ -267,7 +267,7 @@ impl Followed {
     fn cancel_prefetches(&mut self, is_chosen: impl Fn(&[Heir]) -> bool) -> Vec<Heir> {
         for (job, heirs) in self.running.extract_if(.., |(job, _)| !job.is_running()) {
             let file_bytes = heirs.iter().map(|it| it.file.file().size as f64).sum();
-            self.allowance.note_prefetch(file_bytes, job.loaded_bytes());
+            self.allowance.note_prefetch(file_bytes, job.loaded_bytes(), job.padding.factor());
         }
         self.running.extract_if(.., |(_, heirs)| is_chosen(heirs)).flat_map(|it| it.1).collect()
     }

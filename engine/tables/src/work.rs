@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use nilas_base::{ByteRange, HashSet, doubled};
 use nilas_cache::call::PINNED_USES;
+use nilas_cache::settings::DATA_SECTOR_BYTES;
 use nilas_iceberg::fault::Fault;
-use nilas_iceberg::footer::{Footer, NameMapping};
+use nilas_iceberg::footer::{Footer, NameMapping, WINDOW_BYTES, guess_bytes};
 use nilas_iceberg::heat::{DELETES, Demand};
 use nilas_iceberg::manifest::{Content, File};
 use tokio::task::JoinSet;
@@ -29,8 +30,6 @@ const PIECES_BEGUN_MAX: usize = 32;
 /// or an upload leaves, and the maximum is the most that a frequency sketch can count.
 const USES_MIN: u8 = 2;
 const USES_MAX: u8 = 15;
-/// The bytes that Polars, and DuckDB for a large file, read from a file's end to find the footer.
-const FOOTER_GUESS_BYTES: u64 = 256 << 10;
 /// The retries of a prefetch after a transient failure, and the first wait, which then doubles. Only prefetches retry,
 /// because no operator would start them again.
 const RETRIES_MAX: u32 = 6;
@@ -80,11 +79,11 @@ impl WorkFile {
         Progress::Failed(text, is_lasting.then_some(JobFault { fault, file, needs_footer: false }))
     }
 
-    /// The ranges to read, each with its uses, the hottest first.
-    fn ranges(&self, footer: Option<&Footer>, file_bytes: u64) -> Vec<(ByteRange, u8)> {
+    /// The wanted ranges, each with its uses.
+    fn wanted(&self, footer: Option<&Footer>, file_bytes: u64) -> Vec<(ByteRange, u8)> {
         let whole = ByteRange::new(0, file_bytes);
         let uses = |passes: f64| (passes.ceil() as u8).saturating_add(1).clamp(USES_MIN, USES_MAX);
-        let mut ranges: Vec<(ByteRange, u8)> = match (&self.want, footer) {
+        match (&self.want, footer) {
             (Want::Columns(ids), Some(footer)) if !ids.is_empty() => {
                 plan::column_chunks(footer, ids).map(|range| (range, USES_MIN)).collect()
             }
@@ -100,9 +99,13 @@ impl WorkFile {
                     if self.is_data { demand.passes() } else { demand.queries().max(deletes) };
                 Vec::from_iter((passes >= *passes_min).then(|| (whole, uses(passes))))
             }
-        };
+        }
+    }
+
+    /// The ranges to read for the wanted ones, the hottest first. A prefetch adds the end of the file.
+    fn ranges(&self, mut ranges: Vec<(ByteRange, u8)>, file_bytes: u64) -> Vec<(ByteRange, u8)> {
         if !ranges.is_empty() && matches!(self.want, Want::Hot(..)) {
-            let guess = ByteRange::new(whole.end.saturating_sub(FOOTER_GUESS_BYTES), whole.end);
+            let guess = ByteRange::new(file_bytes - guess_bytes(file_bytes), file_bytes);
             ranges.push((guess, USES_MIN));
         }
         let mut ranges = plan::coalesce(ranges);
@@ -127,6 +130,37 @@ pub(super) struct Work {
     /// Set for a job that only this node runs. Rules and prefetches run on the members of every zone.
     pub(super) is_for_all_zones: bool,
     pub(super) pins: bool,
+    pub(super) padding: Arc<Padding>,
+}
+
+/// How much more a job fetches than is wanted of its files: their ends, small gaps, and the rest of each sector.
+#[derive(Default)]
+pub(super) struct Padding {
+    wanted_bytes: AtomicU64,
+    padded_bytes: AtomicU64,
+}
+
+impl Padding {
+    /// `None` if nothing was wanted.
+    pub(super) fn factor(&self) -> Option<f64> {
+        let wanted_bytes = self.wanted_bytes.load(Ordering::Relaxed);
+        let padded_bytes = self.padded_bytes.load(Ordering::Relaxed);
+        (wanted_bytes > 0).then(|| padded_bytes as f64 / wanted_bytes as f64)
+    }
+
+    fn add(&self, wanted_bytes: u64, padded_bytes: u64) {
+        self.wanted_bytes.fetch_add(wanted_bytes, Ordering::Relaxed);
+        self.padded_bytes.fetch_add(padded_bytes, Ordering::Relaxed);
+    }
+}
+
+/// The size of disjoint ranges of a file, if each is rounded out to sectors.
+fn sector_bytes(ranges: &[(ByteRange, u8)], file_bytes: u64) -> u64 {
+    let sizes = ranges.iter().map(|(range, _)| {
+        let end = range.end.div_ceil(DATA_SECTOR_BYTES).saturating_mul(DATA_SECTOR_BYTES);
+        end.min(file_bytes).saturating_sub(range.start - range.start % DATA_SECTOR_BYTES)
+    });
+    sizes.fold(0, u64::saturating_add)
 }
 
 /// What happens while a job runs.
@@ -155,6 +189,7 @@ struct Running<T> {
     room_bytes: AtomicU64,
     is_for_all_zones: bool,
     pins: bool,
+    padding: Arc<Padding>,
     report: T,
 }
 
@@ -170,6 +205,7 @@ impl Work {
             room_bytes: self.room_bytes.into(),
             is_for_all_zones: self.is_for_all_zones,
             pins: self.pins,
+            padding: self.padding,
             report,
         });
         let files_max = FILES_BEGUN_MIN.max(running.footers.reader.requests_max());
@@ -240,8 +276,15 @@ impl<T: Fn(Progress) + Send + Sync + 'static> Running<T> {
                 Err(_) => {}
             }
         }
-        let ranges = work.ranges(footer.as_ref(), file_bytes);
+        let wanted = work.wanted(footer.as_ref(), file_bytes);
         drop(footer);
+        let wanted_bytes = wanted.iter().map(|(range, _)| range.len()).sum();
+        let ranges = work.ranges(wanted, file_bytes);
+        if wanted_bytes > 0 {
+            let footer_bytes = if work.has_columns { WINDOW_BYTES.min(file_bytes) } else { 0 };
+            self.padding
+                .add(wanted_bytes, sector_bytes(&ranges, file_bytes).saturating_add(footer_bytes));
+        }
         let requests_max = self.footers.reader.requests_max();
         let mut reads = Bounded::new(requests_max.clamp(PIECES_BEGUN_MIN, PIECES_BEGUN_MAX));
         'ranges: for (range, uses) in ranges {

@@ -5,11 +5,8 @@
 use nilas_base::{ByteRange, HashMap};
 
 use super::{DELETES, FieldHeat, WHOLE_FILE};
-use crate::footer::{HEAD_BYTES, Part};
+use crate::footer::{GUESS_BYTES_MAX, HEAD_BYTES, Part};
 use crate::mapper::{FileFact, FileFormat, FileKind, Mapper, PartitionNumber, TableNumber};
-
-/// The most that an engine reads of a file's end in search of its footer.
-const FOOTER_GUESS_BYTES_MAX: u64 = 1 << 20;
 
 /// The outcome of counting a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +69,7 @@ impl<'a> Tally<'a> {
         fact.file.format == FileFormat::Parquet
             && range.start > HEAD_BYTES
             && range.end >= fact.file.bytes
-            && range.len() <= FOOTER_GUESS_BYTES_MAX
+            && range.len() <= GUESS_BYTES_MAX
             && chunk_at(range.start - 1) == chunk_at(range.start)
     }
 

@@ -3,9 +3,12 @@
 //! soon stops costing anything, and a stream of small lookups does not keep a large prefetch going.
 //!
 //! Sizes are those of whole files, which manifests give without a footer. Clients' reads are converted by the share of
-//! its files that the last prefetch found hot.
+//! its files that the last prefetch found hot. A prefetch fetches more than the hot bytes, such as the end of each file, so
+//! the bound shrinks by the padding of the last prefetch.
 
 const UNREAD_FACTOR: f64 = 3.0;
+/// More padding is not counted, so that all hot data can always be rewritten twice between two queries.
+const PADDING_MAX: f64 = 1.4;
 
 /// The account of one table.
 #[derive(Debug, Default)]
@@ -15,6 +18,8 @@ pub(super) struct Allowance {
     unread_bytes: f64,
     /// The share of its files' bytes that the last prefetch has loaded.
     hot_share: Option<f64>,
+    /// What the last prefetch has fetched for each hot byte.
+    padding: Option<f64>,
 }
 
 impl Allowance {
@@ -30,7 +35,13 @@ impl Allowance {
     }
 
     /// Notes how much of its files a finished prefetch has loaded.
-    pub(super) fn note_prefetch(&mut self, file_bytes: f64, loaded_bytes: u64) {
+    pub(super) fn note_prefetch(
+        &mut self,
+        file_bytes: f64,
+        loaded_bytes: u64,
+        padding: Option<f64>,
+    ) {
+        self.padding = padding.or(self.padding);
         if loaded_bytes > 0 {
             self.hot_share = Some((loaded_bytes as f64 / file_bytes).min(1.0));
         }
@@ -39,7 +50,8 @@ impl Allowance {
     /// Charges for a file, unless that would reach the bound.
     pub(super) fn admit(&mut self, file_bytes: u64) -> bool {
         let unread_bytes = self.unread_bytes + file_bytes as f64;
-        let fits = unread_bytes < UNREAD_FACTOR * self.hot_bytes;
+        let padding = self.padding.map_or(1.0, |it| it.clamp(1.0, PADDING_MAX));
+        let fits = unread_bytes * padding < UNREAD_FACTOR * self.hot_bytes;
         if fits {
             self.unread_bytes = unread_bytes;
         }
@@ -55,7 +67,7 @@ mod tests {
     fn overwrite(allowance: &mut Allowance, read_bytes: f64) -> u64 {
         allowance.note_reads(read_bytes, || 10_000.0);
         let files = (0..10).filter(|_| allowance.admit(1000)).count() as u64;
-        allowance.note_prefetch(files as f64 * 1000.0, files * 100);
+        allowance.note_prefetch(files as f64 * 1000.0, files * 100, None);
         files * 100
     }
 
@@ -74,6 +86,15 @@ mod tests {
         let mut allowance = Allowance::default();
         for read_bytes in [1000.0, 0.0].repeat(20) {
             assert_eq!(overwrite(&mut allowance, read_bytes), 1000);
+        }
+    }
+
+    #[test]
+    fn padding_counts_but_leaves_room_for_two_commits() {
+        for (padding, expected) in [(1.2, [1000, 1000, 400]), (5.0, [1000, 1000, 100])] {
+            let mut allowance = Allowance::default();
+            allowance.note_prefetch(1000.0, 100, Some(padding));
+            assert_eq!([1000.0, 0.0, 0.0].map(|it| overwrite(&mut allowance, it)), expected);
         }
     }
 
