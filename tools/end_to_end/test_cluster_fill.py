@@ -53,6 +53,21 @@ def test_the_origin_sends_each_byte_once_to_32_clients_on_each_node(cluster, pro
     assert owner.metric("nilas_peer_sent_bytes_total") == 2 * LENGTH, "each other node gets each byte once"
 
 
+def test_narrow_columns_cost_about_their_bytes_at_the_origin_and_between_nodes(cluster, proxy, checksum):
+    chunk_bytes, mark = 13_000, proxy.mark()
+    body = POOL * (3000 * chunk_bytes // len(POOL) + 1)
+    firsts = range(7 * chunk_bytes, 3000 * chunk_bytes, 50 * chunk_bytes)
+    for node in cluster:
+        assert node.ask("HEAD", KEY).status == 200
+        for first in firsts:
+            response = node.ask("GET", KEY, {"Range": f"bytes={first}-{first + chunk_bytes - 1}"})
+            assert response.body == body[first : first + chunk_bytes]
+    read_bytes, owner = len(firsts) * chunk_bytes, cluster[cluster["a"].owner(KEY)]
+    assert read_bytes <= origin_bytes(proxy, mark) <= 1.5 * read_bytes, proxy.since(mark)
+    wait_until(lambda: owner.metric("nilas_peer_sent_bytes_total") >= 2 * read_bytes, cluster.describe)
+    assert owner.metric("nilas_peer_sent_bytes_total") <= 3 * read_bytes
+
+
 def test_clients_of_the_other_nodes_get_the_right_bytes_when_the_owner_is_killed(cluster, proxy, checksum):
     owner, mark = cluster[cluster["a"].owner(KEY)], proxy.mark()
     proxy.play({"fault": "rate", "bytes_per_second": MIB, "method": "GET", "prefix": f"/{OBJECT_BUCKET}/{KEY}"})

@@ -19,7 +19,8 @@ from lakehouse.wire import Question, Wire
 
 pytestmark = pytest.mark.usefixtures("needs_node")
 
-LOOKUPS, LOOKUP_GAP = 400, 200_000
+# The lookups are in adjacent sectors, so each fetches its whole sector.
+LOOKUPS, LOOKUP_GAP = 400, 64 << 10
 FILE_BYTES = LOOKUPS * LOOKUP_GAP
 # One GiB costs 1024, so the money is the balance in MiB.
 PRICES = {"prices.get_per_1000": 0, "prices.transfer_per_gb": 1024}

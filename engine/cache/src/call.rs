@@ -453,7 +453,7 @@ pub struct RelieveCall {
 /// See [`Call::Adopt`].
 #[derive(Debug)]
 pub struct AdoptCall {
-    /// The bytes that will come: whole sectors of the block, or up to the object's end.
+    /// The bytes that will come: whole pages of the block, or up to the object's end.
     pub want: BlockWant,
     /// Delivers the body when the earlier pieces have been read; taken if the bytes are wanted.
     pub turn: Option<oneshot::Receiver<BodyAt>>,

@@ -6,6 +6,7 @@ use nilas_base::Glob;
 use nilas_net::target::Addressing;
 use nilas_origin::Routes;
 use nilas_service::settings::{ProxyTrust, WriteAllocate};
+use nilas_shards::disk::PAGE_BYTES;
 
 use crate::object::freshness::FreshnessRules;
 use crate::object::mapping::StoreClass;
@@ -55,6 +56,11 @@ impl NodeSettings {
         }
     }
 
+    /// The unit in which a class's store can hold a part of a sector.
+    pub(crate) fn page_bytes(&self, class: StoreClass) -> u64 {
+        self.sector_bytes(class).min(PAGE_BYTES as u64)
+    }
+
     /// The host and port by which a bucket's origin names itself.
     pub fn origin_authority(&self, bucket: &str) -> Option<&str> {
         self.origin_authorities[self.routes.origin_of(bucket)].as_deref()
@@ -71,7 +77,7 @@ impl NodeSettings {
     }
 }
 
-/// The sector size of the data store, which is the least that a miss fetches.
+/// The sector size of the data store, which is the least that a miss fetches unless it is isolated.
 pub const DATA_SECTOR_BYTES: u64 = 64 << 10;
 
 /// The sector size of the metadata store, whose files are small.

@@ -183,7 +183,12 @@ impl Reader {
         let mut sectors = piece.rounded_out(DATA_SECTOR_BYTES);
         sectors.end = sectors.end.min(file_bytes);
         let held = self.resident(location, sectors).await?;
-        let missing_bytes = sectors.len() - held.into_iter().map(ByteRange::len).sum::<u64>();
+        let lacking_bytes = |range: ByteRange| {
+            let parts = held.iter().filter_map(|part| part.intersection(range));
+            range.len() - parts.map(ByteRange::len).sum::<u64>()
+        };
+        // An isolated piece is cached without the rest of its sectors.
+        let missing_bytes = if lacking_bytes(piece) == 0 { 0 } else { lacking_bytes(sectors) };
         if missing_bytes > 0 {
             self.pressure.admit(missing_bytes).await;
             self.limiter.pay(missing_bytes).await;

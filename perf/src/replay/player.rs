@@ -303,6 +303,8 @@ impl<'a> Player<'a> {
         loop {
             let store = self.store(want);
             let Some(run) = store.missing(want.id(), want.range, block.len()) else { return true };
+            let isolated = store.isolated(want.id(), want.range, block.len());
+            let run = isolated.map_or(run, |read| read.pages);
             let Ok(permit) = store.begin_fill(want.id(), run) else { return is_begun };
             is_begun = true;
             let asked = ByteRange::new(block.start + run.start, block.start + run.end);

@@ -58,7 +58,7 @@ impl Admission for Always {
 /// so there are a few false positives. They are rare for long ranges too, since most pieces of a range must be known.
 pub struct SecondTouch {
     sketch: Sketch,
-    /// For objects that are shorter than a piece, if that gives them a longer history. A device holds many more of them
+    /// For runs that are shorter than a piece, if that gives them a longer history. A device holds many more of them
     /// than of pieces, so the other sketch would forget an epoch that fits before it has ended.
     small: Option<Sketch>,
 }
@@ -75,7 +75,7 @@ impl SecondTouch {
 impl Admission for SecondTouch {
     fn admits(&mut self, block: BlockId, bytes: ByteRange) -> bool {
         let pieces = bytes.start / PIECE_BYTES..bytes.end.div_ceil(PIECE_BYTES);
-        let sketch = self.small.as_mut().filter(|_| bytes.end < PIECE_BYTES);
+        let sketch = self.small.as_mut().filter(|_| bytes.len() < PIECE_BYTES);
         let sketch = sketch.unwrap_or(&mut self.sketch);
         let (mut known, mut all) = (0, 0);
         for piece in pieces {

@@ -11,6 +11,7 @@
 //! has kept over a restart costs nothing. To tell the two apart, the table remembers blocks that every miniature has
 //! evicted. When it is full, it forgets the oldest of those. If small blocks fill it, the sample is halved.
 
+mod excerpts;
 mod miniature;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,7 @@ use nilas_base::{ByteRange, HashMap, Monotonic};
 use super::eviction::EvictionKind;
 use super::protection::Protection;
 use crate::store::BlockId;
+use excerpts::Excerpts;
 use miniature::{Miniature, Presence};
 
 /// The sizes that are simulated, as multiples of the present one.
@@ -42,7 +44,7 @@ pub struct CacheShape {
     pub capacity_bytes: u64,
     /// A power of two.
     pub block_bytes: u64,
-    /// The smallest fetch: a power of two. A block has at most 64 of these pieces.
+    /// The smallest fetch, except of an isolated range: a power of two. A block has at most 64 of these pieces.
     pub piece_bytes: u64,
     pub eviction: EvictionKind,
     /// Whether it is a device, which packs short sectors, and does not protect what was read ahead.
@@ -136,8 +138,11 @@ struct Block {
     arrived_pieces: u64,
     /// The pieces that every miniature has held at some time.
     cached_pieces: u64,
+    /// The pieces of all accesses.
+    touched_pieces: u64,
     /// The number of its last access.
     last_access: u64,
+    excerpts: Excerpts,
     presences: [Presence; SIZES],
 }
 
@@ -201,8 +206,14 @@ impl SizeSimulation {
             return;
         }
         let (pieces, scale) = (self.shape.pieces(access.range()), 1.0 / self.sampled_share());
-        let cost = |pieces| scale * self.shape.bytes(pieces, access.block_length.into()) as f64;
-        let block = self.blocks.entry(access.hash).or_default();
+        let block = &mut **self.blocks.entry(access.hash).or_default();
+        let touched = block.touched_pieces;
+        if pieces & touched == 0 {
+            block.excerpts.add(&self.shape, &access, touched);
+        }
+        block.touched_pieces |= pieces;
+        let (excerpts, length) = (&block.excerpts, access.block_length.into());
+        let cost = |pieces| scale * excerpts.bytes(&self.shape, pieces, length) as f64;
         let is_upload = access.kind == AccessKind::Loaded(Protection::Written);
         if matches!(access.kind, AccessKind::Fetched | AccessKind::Preloaded) {
             self.origin_bytes.first += cost(pieces & !block.arrived_pieces);
@@ -212,10 +223,19 @@ impl SizeSimulation {
         }
         if access.kind != AccessKind::Preloaded {
             for (size, miniature) in self.miniatures.iter_mut().enumerate() {
-                let missing = miniature.access(&mut block.presences[size], &access, pieces);
+                let missing =
+                    miniature.access(&mut block.presences[size], &access, pieces, excerpts);
                 if missing != 0 && !is_upload {
                     self.origin_bytes.repeated[size] += cost(missing & block.cached_pieces);
                 }
+            }
+        }
+        while let Some((piece, length)) = block.excerpts.widen(&self.shape, access.range()) {
+            if block.arrived_pieces & piece != 0 && !is_upload {
+                self.origin_bytes.first += scale * (self.shape.piece_bytes - length) as f64;
+            }
+            for (miniature, presence) in self.miniatures.iter_mut().zip(&mut block.presences) {
+                miniature.widen(access.hash, presence, piece, length);
             }
         }
         // A miniature may leave a prefetch out.

@@ -30,7 +30,7 @@ enum SlotUse {
     Free,
     /// Reserved by a fill that has not ended.
     InFlight,
-    /// Holds a sector of a block in the index, or is a pack.
+    /// Holds an extent of a block in the index, or is a pack.
     Held,
     /// In no block, but still leased or lent. It becomes free at the last return.
     Detached,
@@ -131,14 +131,14 @@ impl Arena {
         self.memory.append(slot, bytes);
     }
 
-    /// Appends a block to a pack, and returns its place there.
-    pub(crate) fn append_to_held(&mut self, slot: SlotNumber, bytes: &[u8]) -> Range<u32> {
+    /// Appends an extent to a pack, and returns its offset there.
+    pub(crate) fn append_to_held(&mut self, slot: SlotNumber, bytes: &[u8]) -> u32 {
         assert!(self.uses[slot.index()] == SlotUse::Held, "a pack is held");
-        // The room through which its first block was filled may still be in the return queue.
+        // The room through which its first extent was filled may still be in the return queue.
         self.take_back(slot);
         let start = self.memory.filled_bytes(slot);
         self.memory.append(slot, bytes);
-        start..self.memory.filled_bytes(slot)
+        start
     }
 
     /// Whether a reader or an I/O operation still uses a slot, so that releasing it would not free it.

@@ -1,7 +1,6 @@
 //! The configuration of a store, and the sizes derived from it.
 
 use std::io;
-use std::ops::Range;
 
 use nilas_base::ByteRange;
 
@@ -14,7 +13,7 @@ use crate::store::arena::ArenaShape;
 const LEASES_MAX: usize = 16 << 10;
 
 /// The most memory outside the arena for each sector, reached when every block has one sector. It covers the index (a
-/// hash table that has just doubled, the block and its list of sectors), the policy's node and ghost, the slot's state,
+/// hash table that has just doubled, the block and its list of extents), the policy's node and ghost, the slot's state,
 /// and a share of the table of protected blocks. A packed block takes no more, with its share of the table of packs.
 pub const INDEX_BYTES_PER_SECTOR_MAX: u64 = 512;
 
@@ -41,7 +40,7 @@ pub(crate) fn reserve_one<T>(table: &mut Vec<T>) {
 pub struct StoreConfig {
     /// The size of the arena: at least two blocks. It is rounded down to whole sectors.
     pub budget_bytes: u64,
-    /// The smallest unit that is filled and cached: a power of two.
+    /// The size of a slot, and the usual unit of a fill: a power of two.
     pub sector_bytes: u64,
     /// A power of two, and at least one sector.
     pub block_bytes: u64,
@@ -90,7 +89,7 @@ impl StoreConfig {
     }
 }
 
-/// Converts between the bytes and the sectors of a block.
+/// The sizes of sectors and blocks.
 #[derive(Clone, Copy)]
 pub(super) struct Geometry {
     pub(super) sector_bytes: u32,
@@ -98,20 +97,9 @@ pub(super) struct Geometry {
 }
 
 impl Geometry {
-    /// The sector that holds the byte at `offset` of its block.
-    pub(super) fn sector_at(self, offset: u64) -> u16 {
-        (offset / u64::from(self.sector_bytes)) as u16
-    }
-
-    /// The sectors that hold a byte of `range`.
-    pub(super) fn sectors(self, range: ByteRange) -> Range<u16> {
+    /// The number of sectors that hold a byte of `range`.
+    pub(super) fn sectors(self, range: ByteRange) -> u32 {
         let sector_bytes = u64::from(self.sector_bytes);
-        self.sector_at(range.start)..range.end.div_ceil(sector_bytes) as u16
-    }
-
-    /// The bytes of whole sectors.
-    pub(super) fn bytes(self, sectors: Range<u16>) -> ByteRange {
-        let offset = |sector: u16| u64::from(sector) * u64::from(self.sector_bytes);
-        ByteRange::new(offset(sectors.start), offset(sectors.end))
+        (range.end.div_ceil(sector_bytes) - range.start / sector_bytes) as u32
     }
 }

@@ -1,4 +1,4 @@
-//! A fill writes a run of a block into reserved sectors, in order. Its bytes are readable as soon as they arrive.
+//! A fill writes a run of a block into reserved slots, in order. Its bytes are readable as soon as they arrive.
 //!
 //! A fill reserves all its memory when it begins, so it never waits halfway. All fills together take at most half of
 //! the arena, so hits are served under any load of misses.
@@ -8,11 +8,11 @@
 
 use std::cell::RefCell;
 use std::fmt;
-use std::ops::Range;
 use std::rc::Rc;
 
 use nilas_base::ByteRange;
 
+use super::extent::weight_bytes;
 use super::index::BlockNumber;
 use super::{BlockId, NoSpace, Store};
 use crate::disk::format::PAGE_BYTES;
@@ -88,18 +88,15 @@ impl Store {
         self.begin_fill(id, run)
     }
 
-    /// Reserves memory for `run`, which [`Store::missing`] returned, and evicts blocks if necessary.
+    /// Reserves memory for `run`, which is [missing](Store::missing), and evicts blocks if necessary.
     pub fn begin_fill(&mut self, id: BlockId, run: ByteRange) -> Result<FillPermit, NoSpace> {
         assert!(!run.is_empty() && run.end <= self.geometry.block_bytes, "a run of the block");
-        let sector_bytes = u64::from(self.geometry.sector_bytes);
-        assert!(run.start.is_multiple_of(sector_bytes), "a run begins with a sector");
         self.settle_abandoned();
-        let sectors = self.geometry.sectors(run);
+        let slots = self.geometry.sectors(run);
         let block = self.index.find_or_add(id);
         // Count the fill before making room, so that this block is not evicted.
         self.index.get_mut(block).fills += 1;
-        self.charge_share(block, sectors.len());
-        let slots = sectors.len() as u32;
+        self.charge_share(block, slots as usize);
         if let Err(error) = self.make_room(slots).and_then(|()| self.make_room_in_tables(slots)) {
             self.index.get_mut(block).fills -= 1;
             self.weigh_shared(block, 0);
@@ -107,7 +104,7 @@ impl Store {
             return Err(error);
         }
         let take_slot = || self.arena.take().expect("room was made");
-        self.index.get_mut(block).sectors.add_run(sectors, take_slot);
+        self.index.get_mut(block).extents.add_run(run, self.geometry.sector_bytes, take_slot);
         let fill = Some(Fill { block, run, written_bytes: 0 });
         Ok(FillPermit { id, fill, abandoned: Rc::clone(&self.abandoned) })
     }
@@ -122,40 +119,40 @@ impl Store {
         let block = self.index.get(fill.block);
         // Discard the bytes if the block was removed, since no reader can find them.
         let mut rest = if block.linked { bytes } else { &[] };
-        let sector_bytes = self.geometry.sector_bytes as usize;
-        for sector in block.sectors.contiguous_from(self.geometry.sector_at(start)) {
+        for extent in block.extents.onwards(start) {
             if rest.is_empty() {
                 return;
             }
             // An accepted room may still be in the return queue.
-            self.arena.take_back(sector.slot);
-            let room = sector_bytes - self.arena.filled_bytes(sector.slot) as usize;
+            self.arena.take_back(extent.slot);
+            let room = (extent.length() - self.arena.filled_bytes(extent.slot)) as usize;
             let (now, later) = rest.split_at(room.min(rest.len()));
-            self.arena.append(sector.slot, now);
+            self.arena.append(extent.slot, now);
             rest = later;
         }
     }
 
-    /// Lends rooms for the run's next `bytes`, for a device to read whole pages into: one buffer per sector, in order.
-    /// Returns none if the block was removed, the next byte does not start a sector, or too much is lent or leased.
+    /// Lends rooms for the run's next `bytes`, for a device to read whole pages into: one buffer per extent, in order.
+    /// Returns none if the block was removed, the next byte does not start an extent, or too much is lent or leased.
     pub fn lend(&mut self, permit: &FillPermit, bytes: u64) -> Vec<Buffer> {
         assert!(Rc::ptr_eq(&self.abandoned, &permit.abandoned), "a permit is for its own store");
         assert!(bytes <= permit.remaining().len(), "a fill stays in its run");
         let sector_bytes = u64::from(self.geometry.sector_bytes);
         let start = permit.remaining().start;
         let block = self.index.get(permit.fill().block);
-        if !block.linked || !start.is_multiple_of(sector_bytes) || sector_bytes < PAGE_BYTES as u64
-        {
+        let extents = block.extents.onwards(start);
+        let starts_extent = extents.first().is_some_and(|extent| extent.range().start == start);
+        if !block.linked || !starts_extent || sector_bytes < PAGE_BYTES as u64 {
             return Vec::new();
         }
         let mut rooms = Vec::new();
         let mut left = bytes;
-        for sector in block.sectors.contiguous_from(self.geometry.sector_at(start)) {
+        for extent in extents {
             if left == 0 {
                 break;
             }
-            let Some(room) = self.arena.lend(sector.slot) else { break };
-            let here = left.min(sector_bytes);
+            let Some(room) = self.arena.lend(extent.slot) else { break };
+            let here = left.min(extent.length().into());
             rooms.push(Buffer::of_slot(room, here.next_multiple_of(PAGE_BYTES as u64) as usize));
             left -= here;
         }
@@ -167,14 +164,16 @@ impl Store {
     pub fn accept(&mut self, permit: &mut FillPermit, rooms: Vec<Buffer>, bytes: u64) {
         assert!(bytes <= permit.remaining().len(), "a fill stays in its run");
         let fill = permit.fill.as_mut().expect("a permit has its fill until its end");
+        let start = fill.run.start + fill.written_bytes;
         fill.written_bytes += bytes;
+        let block = self.index.get(fill.block);
         // Discard the bytes if the block was removed, since no reader can find them.
-        if !self.index.get(fill.block).linked {
+        if !block.linked {
             return;
         }
         let mut left = bytes;
-        for buffer in rooms {
-            let here = left.min(u64::from(self.geometry.sector_bytes));
+        for (buffer, extent) in rooms.into_iter().zip(block.extents.onwards(start)) {
+            let here = left.min(extent.length().into());
             let room = buffer.into_room().expect("it was lent");
             self.arena.accept(room, here as u32);
             left -= here;
@@ -199,12 +198,11 @@ impl Store {
         // Allow one more room for an unaligned start, and one for the receiver's own buffer.
         let mut rooms = Vec::with_capacity(count + 2);
         let mut at = rest.start;
-        let sectors = block.sectors.contiguous_from(self.geometry.sector_at(at));
-        for sector in sectors.into_iter().take(RECEIVE_SECTORS_MAX) {
+        for extent in block.extents.onwards(at).iter().take(RECEIVE_SECTORS_MAX) {
             if at == end || !self.arena.has_spare_leases() {
                 break;
             }
-            let Some(room) = self.arena.lend(sector.slot) else { break };
+            let Some(room) = self.arena.lend(extent.slot) else { break };
             let here = (sector_bytes - at % sector_bytes).min(end - at);
             rooms.push(Buffer::of_slot(room, here as usize));
             at += here;
@@ -229,7 +227,7 @@ impl Store {
         }
     }
 
-    /// Ends a fill: keeps the whole sectors and, when the run is complete, its short last one.
+    /// Ends a fill: keeps the extents that are complete.
     /// The rest of its memory is free, or will be when it is no longer leased.
     pub fn end_fill(&mut self, mut permit: FillPermit) {
         assert!(Rc::ptr_eq(&self.abandoned, &permit.abandoned), "a permit is for its own store");
@@ -247,25 +245,18 @@ impl Store {
     }
 
     fn settle(&mut self, fill: Fill) {
-        let run = self.geometry.sectors(fill.run);
         let block = self.index.get_mut(fill.block);
-        let kept =
-            if block.linked { sectors_kept(&fill, &run, self.geometry.sector_bytes) } else { 0 };
+        let reached = fill.run.start + if block.linked { fill.written_bytes } else { 0 };
         block.fills -= 1;
-        block.sectors.settle_run(run, kept, |slot, is_kept| match is_kept {
+        let kept = block.extents.settle_run(fill.run, reached, |slot, is_kept| match is_kept {
             true => self.arena.keep(slot),
             false => self.arena.give_back(slot),
         });
-        if kept == 1 {
-            self.pack(fill.block);
-        }
-        let (block, sector_bytes) = (self.index.get_mut(fill.block), self.geometry.sector_bytes);
-        let weight_bytes = match block.sectors.packed_bytes(sector_bytes) {
-            0 => kept as u64 * u64::from(sector_bytes),
-            bytes => bytes.into(),
-        };
+        self.pack(fill.block, kept.clone());
+        let block = self.index.get_mut(fill.block);
+        let weight_bytes = weight_bytes(&block.extents.all()[kept], self.geometry.sector_bytes);
         match block.place {
-            _ if kept == 0 => {}
+            _ if weight_bytes == 0 => {}
             Some(place) => self.eviction.of(block).grow(place, weight_bytes),
             None if block.is_protected => {}
             None => block.place = Some(self.eviction.of(block).insert(block.id, weight_bytes)),
@@ -309,7 +300,7 @@ impl Store {
 
     fn drop_if_unused(&mut self, number: BlockNumber) {
         let block = self.index.get(number);
-        if block.fills > 0 || !block.sectors.is_empty() {
+        if block.fills > 0 || !block.extents.all().is_empty() {
             return;
         }
         if block.linked {
@@ -319,12 +310,4 @@ impl Store {
         }
         self.index.vacate(number);
     }
-}
-
-/// How many of a run's sectors are filled to their end.
-fn sectors_kept(fill: &Fill, run: &Range<u16>, sector_bytes: u32) -> usize {
-    if fill.written_bytes == fill.run.len() {
-        return run.len();
-    }
-    (fill.written_bytes / u64::from(sector_bytes)) as usize
 }

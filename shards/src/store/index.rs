@@ -2,14 +2,14 @@
 //! hit takes one hash lookup.
 //!
 //! A block has a number for as long as it is in the index or is being filled. A fill holds the number, so it survives
-//! the removal of the ID. Each block has a sector, so only `pack` allows more blocks than slots.
+//! the removal of the ID. Each block has an extent, so only `pack` allows more blocks than slots.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use nilas_base::{ByteRange, HashMap};
 
-use super::sector::{Sector, SectorTable};
+use super::extent::{Extent, ExtentTable};
 use super::{BlockId, reserve_one};
 use crate::policy::eviction::Place;
 use crate::policy::share::ShareId;
@@ -25,10 +25,10 @@ pub(super) struct Block {
     pub(super) linked: bool,
     /// Fills that have not ended.
     pub(super) fills: u32,
-    /// Its handle in the policy. Set only while it is linked and holds a sector, and then always, unless it is
+    /// Its handle in the policy. Set only while it is linked and holds an extent, and then always, unless it is
     /// protected or set aside.
     pub(super) place: Option<Place>,
-    pub(super) sectors: SectorTable,
+    pub(super) extents: ExtentTable,
     /// Where a read that continues the last one would begin. `None` before the first read.
     read_end: Option<u32>,
     /// From the lowest to the highest byte that has been read.
@@ -71,9 +71,10 @@ impl Block {
         is_repeated
     }
 
-    /// Whether a read has reached the last of its sectors.
-    pub(super) fn is_read_to_last_sector(&self, sector_bytes: u32) -> bool {
-        self.sectors.last().is_none_or(|last| self.read_span.end > u32::from(last) * sector_bytes)
+    /// Whether a read has reached the last of its extents.
+    pub(super) fn is_read_to_last_extent(&self) -> bool {
+        let last = self.extents.all().last();
+        last.is_none_or(|last| u64::from(self.read_span.end) > last.range().start)
     }
 
     /// Records that a reader will retry at `start`, so that the retry does not count as a repeated read.
@@ -139,7 +140,7 @@ impl Index {
                 linked: false,
                 fills: 0,
                 place: None,
-                sectors: SectorTable::new(),
+                extents: ExtentTable::default(),
                 read_end: None,
                 read_span: 0..0,
                 is_rereading: false,
@@ -192,18 +193,18 @@ impl Index {
     pub(super) fn vacate(&mut self, number: BlockNumber) {
         let block = self.get_mut(number);
         assert!(!block.linked && block.fills == 0 && block.place.is_none(), "nobody knows it");
-        block.sectors.reset();
+        block.extents.reset();
         self.vacant.push(number);
     }
 
-    /// Estimates the memory of the index when its blocks have `sectors` sectors in total.
-    pub(super) fn memory_bytes(&self, sectors: u32) -> u64 {
+    /// Estimates the memory of the index when its blocks have `extents` extents in total.
+    pub(super) fn memory_bytes(&self, extents: u32) -> u64 {
         let map_entry_bytes = size_of::<(BlockId, BlockNumber)>() + 1;
         let tables = self.numbers.capacity() * map_entry_bytes
             + self.blocks.capacity() * size_of::<Block>()
             + (self.vacant.capacity() + self.demoted.capacity()) * size_of::<BlockNumber>()
             // A table grows by doubling.
-            + sectors as usize * 2 * size_of::<Sector>();
+            + extents as usize * 2 * size_of::<Extent>();
         tables as u64
     }
 }

@@ -43,7 +43,7 @@ impl Store {
     /// Updates the weight of a protected block. It is evicted whole, so all its sectors count.
     pub(super) fn weigh_protected(&mut self, id: BlockId) {
         let Some(number) = self.index.find(id) else { return };
-        let bytes = self.index.get(number).sectors.bytes(self.geometry.sector_bytes);
+        let bytes = self.index.get(number).extents.bytes(self.geometry.sector_bytes);
         self.protections.set_weight(id, bytes);
         self.release_excess();
     }
@@ -60,7 +60,7 @@ impl Store {
         let number = self.index.find(id).expect("a removed block is not protected");
         let block = self.index.get_mut(number);
         block.is_protected = false;
-        let held_bytes = block.sectors.held_bytes(self.geometry.sector_bytes);
+        let held_bytes = block.extents.held_bytes(self.geometry.sector_bytes);
         if block.place.is_none() && held_bytes > 0 {
             block.place = Some(self.eviction.of(block).insert(id, held_bytes));
         }

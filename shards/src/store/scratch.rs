@@ -71,7 +71,7 @@ impl Store {
     pub fn should_promote(&mut self, id: BlockId, wanted: ByteRange) -> bool {
         self.arena.take_returns();
         let counts = self.arena.counts();
-        let sectors = self.geometry.sectors(wanted).len() as u32;
+        let sectors = self.geometry.sectors(wanted);
         if counts.free + counts.detached >= sectors + self.spare_slots + self.scratch.slots_peak {
             return true;
         }

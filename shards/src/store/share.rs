@@ -195,7 +195,7 @@ impl Store {
         let block = self.index.get(number);
         if block.share != ShareId::NONE {
             let sector_bytes = self.geometry.sector_bytes;
-            let bytes = block.sectors.bytes(sector_bytes) as u32;
+            let bytes = block.extents.bytes(sector_bytes) as u32;
             self.shares.set_bytes(block, bytes + more_sectors as u32 * sector_bytes);
         }
     }
@@ -216,7 +216,7 @@ impl Store {
         let block = self.index.get_mut(number);
         if self.shares.take_back(block) {
             let place =
-                self.eviction.of(block).insert(block.id, block.sectors.held_bytes(sector_bytes));
+                self.eviction.of(block).insert(block.id, block.extents.held_bytes(sector_bytes));
             if block.was_reread {
                 self.eviction.of(block).touch(place);
             }
@@ -278,11 +278,11 @@ impl Store {
             let Shares { limited, held, members, trims } = &mut self.shares;
             let max = limited.get_mut(&share).and_then(|it| it.max.as_mut());
             let Some(max) = max.filter(|max| held.of(share) > max.bytes) else { return };
-            let (index, sector_bytes) = (&self.index, self.geometry.sector_bytes);
+            let index = &self.index;
             let may_leave = |id: BlockId| {
                 let block = index.get(index.find(id).expect("a member is in the index"));
                 let is_spared = *trims < members[&id].spared_until;
-                block.fills == 0 && (!is_spared || block.is_read_to_last_sector(sector_bytes))
+                block.fills == 0 && (!is_spared || block.is_read_to_last_extent())
             };
             let Some(id) = max.policy.evict(&may_leave) else { return };
             let member = members.get_mut(&id).expect("its policy holds only members");

@@ -5,6 +5,8 @@
 mod block_border;
 #[path = "field_report/hot_object.rs"]
 mod hot_object;
+#[path = "field_report/isolated_ranges.rs"]
+mod isolated_ranges;
 #[path = "field_report/large_file.rs"]
 mod large_file;
 #[path = "field_report/small_objects.rs"]

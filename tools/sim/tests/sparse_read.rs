@@ -1,5 +1,5 @@
 //! A thousand small reads, one in each block of a large object, of a node of the usual size: the
-//! origin sends a sector for each and little more, and the next pass asks it for nothing.
+//! origin sends a page for each and little more, and the next pass asks it for nothing.
 
 use nilas_base::{KIB, MIB, Rng};
 use nilas_sim::key::{Key, Nature};
@@ -51,18 +51,18 @@ fn two_passes(order: &[u64], seed: u64) -> (u64, u64) {
 
 fn check(order: &[u64], seed: u64) {
     let (bytes, again) = two_passes(order, seed);
-    let most = BLOCKS * SECTOR_BYTES * 11 / 10;
+    let most = BLOCKS * 4 * KIB * 3 / 2;
     assert!(bytes <= most, "{bytes} bytes came, {most} at most");
     assert_eq!(again, 0, "the second pass asks the origin");
 }
 
 #[test]
-fn a_thousand_small_reads_in_order_bring_a_thousand_sectors_once() {
+fn a_thousand_small_reads_in_order_bring_a_thousand_pages_once() {
     check(&(0..BLOCKS).collect::<Vec<_>>(), 5);
 }
 
 #[test]
-fn a_thousand_small_reads_out_of_order_bring_a_thousand_sectors_once() {
+fn a_thousand_small_reads_out_of_order_bring_a_thousand_pages_once() {
     let mut rng = Rng::from_seed(11);
     let mut order: Vec<u64> = (0..BLOCKS).collect();
     for at in (1..order.len()).rev() {

@@ -166,15 +166,22 @@ fn held_bytes(shard: &Shard, want: &BlockWant, scope: ResidentScope) -> u64 {
     }
 }
 
-/// The next sector that may be held, if the first wanted byte is not. So an absent block takes one step.
+/// The next byte that may be held, if the first wanted byte is not. So an absent block takes one step.
 fn gap_end(shard: &Shard, want: &BlockWant, scope: ResidentScope) -> u64 {
     let at = want.range.start;
-    let in_memory = fill::missing(shard, want, want.range).filter(|gap| gap.start <= at);
-    let mut end = in_memory.map_or(at, |gap| gap.end);
+    let mut end = match fill::missing(shard, want, want.range).filter(|gap| gap.start <= at) {
+        Some(gap) => gap.end,
+        // The byte is in flight, and its fill may end before its sector does.
+        None => {
+            let held = shard.owner.stores.borrow_mut().of(want.class).held(want.id(), want.range);
+            let border = (at + 1).next_multiple_of(shard.settings.sector_bytes(want.class));
+            held.map_or(border, |held| held.start.min(border))
+        }
+    };
     if let Some(disk) = shard.owner.disk.as_ref().filter(|_| scope != ResidentScope::Memory) {
         end = end.min(at + disk.of(want.class).gap(want.id(), want.range));
     }
-    end.max(at + 1).next_multiple_of(shard.settings.sector_bytes(want.class))
+    end.max(at + 1).next_multiple_of(shard.settings.page_bytes(want.class))
 }
 
 /// Handles [`Call::Demote`].

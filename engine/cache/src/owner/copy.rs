@@ -68,16 +68,29 @@ pub(crate) async fn fetch(shard: &Shard, want: &BlockWant) {
     let owner = shard.geometry.owner(want.mapping.home_hash, want.index);
     let mut rest = want.range;
     while owner != shard.id
-        && let Some(run) = missing(shard, want, rest)
+        && let Some(mut run) = missing(shard, want, rest)
         && has_room(shard, want, run)
     {
-        let call = shard.call(owner, Box::new(Call::Copy(CopyCall::new(want, run)))).await;
-        let Call::Copy(call) = *call else { return };
-        let copied_bytes = keep(shard, call);
+        let mut copied_bytes = copy(shard, want, run).await;
+        // The owner may have only the pages of an isolated range.
+        let pages = rest.rounded_out(shard.settings.page_bytes(want.class)).intersection(run);
+        if let Some(pages) = pages.filter(|pages| copied_bytes == 0 && *pages != run) {
+            run = pages;
+            copied_bytes = copy(shard, want, run).await;
+        }
         if copied_bytes == 0 || run.start + copied_bytes >= rest.end {
             return;
         }
         rest.start = run.start + copied_bytes;
+    }
+}
+
+/// Copies a prefix of a missing run, and returns its length.
+async fn copy(shard: &Shard, want: &BlockWant, run: ByteRange) -> u64 {
+    let owner = shard.geometry.owner(want.mapping.home_hash, want.index);
+    match *shard.call(owner, Box::new(Call::Copy(CopyCall::new(want, run)))).await {
+        Call::Copy(call) => keep(shard, call),
+        _ => 0,
     }
 }
 
@@ -92,12 +105,13 @@ pub(crate) fn serve(shard: &Shard, call: &mut CopyCall) {
     }
 }
 
-/// Puts the whole sectors of a reply into the store, and returns their length. No other task adds copies meanwhile.
+/// Stores a reply up to the end of its run or of a sector, and returns that length. No other task adds copies meanwhile.
 fn keep(shard: &Shard, CopyCall { want, leases, pin }: CopyCall) -> u64 {
     let sector_bytes = shard.settings.sector_bytes(want.class);
+    let start = want.range.start;
     let bytes = match leased_bytes(&leases) {
         all if all == want.range.len() => all,
-        some => some / sector_bytes * sector_bytes,
+        some => ((start + some) / sector_bytes * sector_bytes).saturating_sub(start),
     };
     // Reads that wait for memory go first.
     let Some(pin) = pin.filter(|_| bytes > 0 && shard.owner.lines.borrow().waiting() == 0) else {
@@ -118,8 +132,9 @@ fn keep(shard: &Shard, CopyCall { want, leases, pin }: CopyCall) -> u64 {
     let store = stores.of(want.class);
     leases.iter().for_each(|lease| store.append(&mut permit, lease));
     store.end_fill(permit);
-    copy.value.store_bytes += bytes.next_multiple_of(sector_bytes);
-    store_bytes[want.class as usize] += bytes.next_multiple_of(sector_bytes);
+    let taken_bytes = ByteRange::new(start, start + bytes).rounded_out(sector_bytes).len();
+    copy.value.store_bytes += taken_bytes;
+    store_bytes[want.class as usize] += taken_bytes;
     bytes
 }
 
@@ -134,7 +149,7 @@ fn has_room(shard: &Shard, want: &BlockWant, run: ByteRange) -> bool {
     if let Some(evicted) = copy.filter(|_| missing(shard, want, block) == Some(block)) {
         *store_bytes -= std::mem::take(&mut evicted.value.store_bytes);
     }
-    let bytes = run.len().next_multiple_of(shard.settings.sector_bytes(want.class));
+    let bytes = run.rounded_out(shard.settings.sector_bytes(want.class)).len();
     let bytes_max =
         shard.owner.stores.borrow_mut().of(want.class).usage().budget_bytes / STORE_DIVISOR;
     let has_room = *store_bytes + bytes <= bytes_max && !(is_new && copies.is_full());

@@ -5,6 +5,7 @@
 
 mod budget;
 pub(crate) mod direct;
+mod part;
 mod place;
 mod replica;
 mod unwritten;
@@ -27,6 +28,7 @@ use nilas_shards::store::{BlockId, FillPermit, leased_bytes};
 use nilas_shards::{Delivered, LocalSemaphore, Reactor};
 
 pub use budget::{DiskBudget, StoreBudget};
+pub(crate) use part::first_part;
 pub use place::DeviceAreas;
 pub use watch::{DevicePlace, watch};
 
@@ -265,25 +267,6 @@ pub(crate) fn held_bytes(shard: &Shard, want: &BlockWant) -> u64 {
     disk.of(want.class).find(want.id(), want.range).map_or(0, |(_, held)| held.len())
 }
 
-/// Returns the first sectors of a missing run that come from a single source, and that source.
-pub(crate) fn first_part(
-    shard: &Shard,
-    want: &BlockWant,
-    run: ByteRange,
-) -> (ByteRange, FillSource) {
-    let Some(disk) = &shard.owner.disk else { return (run, FillSource::Origin) };
-    let area = disk.of(want.class);
-    let sector_bytes = shard.settings.sector_bytes(want.class);
-    let held = area.find(want.id(), run).map_or(run.start, |(_, held)| held.end);
-    let held = if held == run.end { held } else { held / sector_bytes * sector_bytes };
-    if held > run.start {
-        return (ByteRange::new(run.start, held), FillSource::Disk);
-    }
-    let gap = area.gap(want.id(), run).max(1);
-    let end = (run.start + gap).next_multiple_of(sector_bytes).min(run.end);
-    (ByteRange::new(run.start, end), FillSource::Origin)
-}
-
 /// Reads a prefix of a fill's run from the device into the store's memory. Returns `Origin` if a record belongs to
 /// another object: a new fill would find the same record, so the origin must supply the rest.
 pub(crate) async fn read_into(
@@ -323,12 +306,12 @@ pub(crate) async fn read_into(
     FillSource::Disk
 }
 
-/// The range of a fill's next device read: whole sectors, except at the end of the run.
+/// The range of a fill's next device read: up to the end of a sector, or of the run.
 fn next_read(shard: &Shard, want: &BlockWant, permit: &FillPermit) -> ByteRange {
     let rest = permit.remaining();
-    let sectors = READ_SECTORS_MAX * shard.settings.sector_bytes(want.class);
-    let most = READ_BYTES_MAX.min(sectors);
-    ByteRange::new(rest.start, rest.end.min(rest.start + most))
+    let sector_bytes = shard.settings.sector_bytes(want.class);
+    let most = READ_BYTES_MAX.min(READ_SECTORS_MAX * sector_bytes);
+    ByteRange::new(rest.start, rest.end.min(rest.start - rest.start % sector_bytes + most))
 }
 
 /// Writes a fetched run to the device if admission accepts it. If the device is busy, the run joins the backlog.

@@ -3,7 +3,6 @@
 
 use std::rc::Rc;
 
-use nilas_base::ByteRange;
 use nilas_shards::protection::Protection;
 
 use super::disk::{self, FillSource};
@@ -55,31 +54,14 @@ pub(crate) fn write_from_memory(shard: &Rc<Shard>, want: &BlockWant) {
     let block_bytes = shard.geometry.block_range(want.index, want.mapping.length).len();
     let mut rest = want.range.rounded_out(sector_bytes);
     rest.end = rest.end.min(block_bytes);
-    while !rest.is_empty() {
-        let (part, source) = disk::first_part(shard, want, rest);
-        if source == FillSource::Disk {
-            rest.start = part.end;
-            continue;
-        }
-        let held_bytes: usize = shard
-            .owner
-            .stores
-            .borrow()
-            .data
-            .pieces(want.id(), part)
-            .iter()
-            .map(|it| it.len())
-            .sum();
-        let held_end = part.start + held_bytes as u64;
-        if held_end == part.end {
+    // Bytes in flight are written when their fill ends.
+    let held = |rest| shard.owner.stores.borrow().data.held(want.id(), rest);
+    while let Some(run) = held(rest) {
+        let (part, source) = disk::first_part(shard, want, run);
+        if source != FillSource::Disk {
             disk::keep(shard, want, part);
-            rest.start = part.end;
-        } else {
-            // The next sector is missing or incomplete, and its fill will write it.
-            let whole_end = held_end / sector_bytes * sector_bytes;
-            disk::keep(shard, want, ByteRange::new(part.start, whole_end));
-            rest.start = rest.end.min(whole_end + sector_bytes);
         }
+        rest.start = part.end;
     }
 }
 

@@ -1,4 +1,4 @@
-//! Small reads far apart cost the origin little more than a sector each. Many readers of one cold
+//! Small reads far apart cost the origin little more than their pages. Many readers of one cold
 //! object are tested in `tools/end_to_end/test_stampede.py`.
 
 use std::sync::Arc;
@@ -9,11 +9,11 @@ use crate::origin::FaultyOrigin;
 use crate::{node_before, noise, on_both_bodies, target};
 
 on_both_bodies! {
-    a_thousand_small_reads_cost_little_more_than_a_sector_each
+    a_thousand_small_reads_cost_little_more_than_their_pages
 }
 
-fn a_thousand_small_reads_cost_little_more_than_a_sector_each(ring: RingBody) {
-    let (block, sector) = (1 << 20, 64 << 10);
+fn a_thousand_small_reads_cost_little_more_than_their_pages(ring: RingBody) {
+    let (block, two_pages) = (1 << 20, 8 << 10);
     let origin = FaultyOrigin::start();
     let blocks = 200;
     let bytes = Arc::new(noise(2, blocks * block));
@@ -36,7 +36,7 @@ fn a_thousand_small_reads_cost_little_more_than_a_sector_each(ring: RingBody) {
     };
     pass();
     let cost = origin.body_bytes();
-    assert!(cost <= 1000 * sector * 11 / 10, "{cost}");
+    assert!(cost <= 1000 * two_pages * 5 / 4, "{cost}");
     pass();
     assert_eq!(origin.body_bytes(), cost, "the next pass asks for nothing");
 }

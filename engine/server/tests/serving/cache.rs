@@ -12,7 +12,7 @@ use crate::{noise, on_both_bodies};
 
 on_both_bodies! {
     a_range_costs_its_sectors_alone
-    a_thousand_small_reads_cost_a_thousand_sectors_once
+    a_thousand_small_reads_cost_their_pages_once
     many_readers_of_a_cold_object_cost_its_bytes_once
     checksums_after_a_range_cost_one_head
     conditions_are_answered_from_the_cache
@@ -47,7 +47,7 @@ fn a_range_costs_its_sectors_alone(ring: RingBody) {
     assert_eq!(cost_of("bytes=0-", &bytes), (0, 0));
 }
 
-fn a_thousand_small_reads_cost_a_thousand_sectors_once(ring: RingBody) {
+fn a_thousand_small_reads_cost_their_pages_once(ring: RingBody) {
     let flags = ["--cache.block_bytes", "1MiB", "--cache.data_bytes", "160MiB"];
     let node = TestNode::start(ring, &flags);
     let blocks = 1000;
@@ -64,9 +64,9 @@ fn a_thousand_small_reads_cost_a_thousand_sectors_once(ring: RingBody) {
         (node.origin_requests(), node.origin_counts().bytes_received())
     };
     let (requests, received) = pass();
-    // A read that crosses two sectors costs both.
     assert!(requests <= blocks, "{requests} requests");
-    assert!(received <= blocks * (64 << 10) * 110 / 100, "{received} bytes");
+    // Nearly all have two pages. Those near a block's border cost a sector.
+    assert!(received <= blocks * (10 << 10), "{received} bytes");
     assert_eq!(pass(), (requests, received));
 }
 

@@ -9,11 +9,12 @@ use nilas_base::{ByteRange, HashMap};
 
 use super::page::{PAGE_BYTES, pages_of};
 use crate::policy::share::{ShareBytes, ShareId};
-use crate::store::BlockId;
+use crate::store::{BlockId, ISOLATED_EXTENTS_MAX};
 
-/// Beyond this, a block's shortest record is dropped. It allows for the largest block in records of
-/// the maximum size, plus one piece that was filled separately. Reclaim merges pieces.
-pub(crate) const RECORDS_PER_BLOCK_MAX: usize = 20;
+/// Beyond this, a block's shortest record is dropped. It allows for a block of the default size whose
+/// 32 sectors were filled separately, with each isolated range splitting its sector in three.
+/// Reclaim merges pieces.
+pub(crate) const RECORDS_PER_BLOCK_MAX: usize = 32 + 2 * ISOLATED_EXTENTS_MAX;
 /// Approximate memory for a block with one record: a key, a run, and the slack of a table that is
 /// two thirds full.
 const BLOCK_BYTES: u64 = 72;

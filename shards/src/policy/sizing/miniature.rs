@@ -1,13 +1,13 @@
-//! One simulated cache. It treats blocks as `store` does: a miss adds sectors, only a repeated read counts as a use, a
+//! One simulated cache. It treats blocks as `store` does: a miss adds sectors or `excerpts`, only a repeated read counts as a use, a
 //! block is evicted whole, and data that was loaded for later readers is protected until it has been read.
 
 use nilas_base::Monotonic;
 
+use super::excerpts::{Excerpts, extent_weight_bytes};
 use super::{Access, AccessKind, BLOCKS_MAX, Blocks, CacheShape, SIZE_FACTORS};
-use crate::disk::format::PAGE_BYTES;
 use crate::policy::eviction::{Eviction, Place};
 use crate::policy::protection::{Protection, Protections};
-use crate::store::{BlockId, packed_bytes};
+use crate::store::BlockId;
 
 /// The reads that a warmed block is credited with, once it has been read.
 const WARMED_CREDIT: u8 = 2;
@@ -79,7 +79,13 @@ impl Miniature {
 
     /// Returns those of the pieces that were missing. Call [`Miniature::make_room`] afterwards.
     #[inline]
-    pub(super) fn access(&mut self, block: &mut Presence, access: &Access, pieces: u64) -> u64 {
+    pub(super) fn access(
+        &mut self,
+        block: &mut Presence,
+        access: &Access,
+        pieces: u64,
+        excerpts: &Excerpts,
+    ) -> u64 {
         let (id, missing) = (block_id(access.hash), pieces & !block.pieces);
         if let AccessKind::Loaded(kind) = access.kind
             && !(kind == Protection::Ahead && self.shape.is_device)
@@ -93,7 +99,8 @@ impl Miniature {
             block.is_protected = true;
         }
         if missing != 0 {
-            self.fill(id, block, missing, access.block_length.into());
+            let length = access.block_length.into();
+            self.fill(id, block, missing, excerpts.weight_bytes(&self.shape, missing, length));
         }
         if access.kind == AccessKind::Read {
             let starts_with_miss = missing & pieces & pieces.wrapping_neg() != 0;
@@ -113,17 +120,15 @@ impl Miniature {
         missing
     }
 
-    fn fill(&mut self, id: BlockId, block: &mut Presence, pieces: u64, block_length: u64) {
-        let weight_bytes = if self.shape.is_device {
-            // A record has a header of one page.
-            let page_bytes = PAGE_BYTES as u64;
-            self.shape.bytes(pieces, block_length).next_multiple_of(page_bytes) + page_bytes
-        } else if let Some(bytes) = packed_bytes(block_length as u32, self.shape.piece_bytes as u32)
-        {
-            bytes.into()
-        } else {
-            u64::from(pieces.count_ones()) * self.shape.piece_bytes
-        };
+    /// Adds the rest of a piece, if the block has an excerpt of it with this length.
+    pub(super) fn widen(&mut self, hash: u64, block: &mut Presence, piece: u64, length: u64) {
+        if block.pieces & piece != 0 {
+            let rest_bytes = self.shape.piece_bytes - extent_weight_bytes(&self.shape, length);
+            self.fill(block_id(hash), block, piece, rest_bytes);
+        }
+    }
+
+    fn fill(&mut self, id: BlockId, block: &mut Presence, pieces: u64, weight_bytes: u64) {
         block.pieces |= pieces;
         block.weight_bytes += weight_bytes as u32;
         self.used_bytes += weight_bytes;

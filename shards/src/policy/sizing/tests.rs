@@ -200,3 +200,21 @@ fn any_accesses_to_any_cache_keep_the_table_bounded() {
         }
     }
 }
+
+#[test]
+fn an_isolated_range_costs_its_pages_until_its_sector_is_read_again_elsewhere() {
+    let mut simulation = simulation(8 * SECTOR, EvictionKind::Lru);
+    let mut read_all = |start: u64| {
+        let range = ByteRange::new(start + 1, start + SECTOR / 8);
+        for number in (0..60).chain(0..60) {
+            access(&mut simulation, Access::new(hash(number), range, BLOCK, AccessKind::Read));
+        }
+        let OriginBytes { first, repeated } = simulation.origin_bytes();
+        (first as u64, repeated.map(|it| it as u64))
+    };
+    let all = 60 * SECTOR / 8;
+    assert_eq!(read_all(5 * SECTOR), (all, [all, all, 0, 0, 0]));
+    let (first, repeated) = read_all(5 * SECTOR + SECTOR / 2);
+    assert_eq!(first, 60 * SECTOR);
+    assert!(repeated[4] >= 60 * SECTOR, "{repeated:?}");
+}

@@ -19,12 +19,12 @@ const LEASED_MAX: u64 = 40 * SECTOR;
 /// The lease limit for large reads.
 const LEASED_LARGE_MAX: u64 = 30 * SECTOR;
 
-/// The model's blocks: each held sector's bytes.
+/// The model's blocks: the bytes of each held extent, by its start.
 type Held = BTreeMap<BlockId, BTreeMap<u64, Vec<u8>>>;
 
 struct ModelFill {
     permit: FillPermit,
-    /// The appended bytes. Their sectors count as held only after the fill has ended.
+    /// The appended bytes. Their extents count as held only after the fill has ended.
     bytes: Vec<u8>,
     generation: u64,
     removed: bool,
@@ -85,6 +85,12 @@ impl Harness {
             .map_while(|at| self.byte_at(id(index), at))
             .collect();
         let in_flight = self.fill_of(id(index), want.start).is_some();
+        assert!(self.store.pieces(id(index), want).concat() == expected, "wrong pieces");
+        let is_held = |at: &u64| self.held_byte(id(index), *at).is_some();
+        let held = (want.start..want.end).find(is_held).map(|start| {
+            ByteRange::new(start, start + (start..want.end).take_while(is_held).count() as u64)
+        });
+        assert_eq!(self.store.held(id(index), want), held);
         match self.store.read(id(index), want, kind) {
             Read::Hit(leases) => {
                 let got: Vec<u8> = leases.iter().flat_map(|lease| lease.iter().copied()).collect();
@@ -104,10 +110,12 @@ impl Harness {
         }
     }
 
-    pub(super) fn begin_fill(&mut self, index: u32, want: ByteRange) {
+    /// A narrow fill takes only the wanted bytes of its run, as that of an isolated range does.
+    pub(super) fn begin_fill(&mut self, index: u32, want: ByteRange, is_narrow: bool) {
         let run = self.store.missing(id(index), want, block_len(index));
         assert_eq!(run, self.missing(index, want));
         let Some(run) = run else { return };
+        let run = if is_narrow { run.intersection(want).expect("it is wanted") } else { run };
         let need_bytes = run.rounded_out(SECTOR).len();
         let in_flight_bytes = self.in_flight_bytes();
         let result = self.store.begin_fill(id(index), run);
@@ -149,13 +157,13 @@ impl Harness {
         let Some(fill) = pick(fill, self.fills.len()) else { return };
         let fill = self.fills.swap_remove(fill);
         if !fill.removed {
-            let is_complete = fill.permit.remaining().is_empty();
-            let first = fill.permit.run().start / SECTOR;
-            let whole = |bytes: &&[u8]| bytes.len() as u64 == SECTOR || is_complete;
-            for (sector, bytes) in fill.bytes.chunks(SECTOR as usize).take_while(whole).enumerate()
-            {
-                let held = self.held.entry(fill.permit.id()).or_default();
-                held.insert(first + sector as u64, bytes.to_vec());
+            let run = fill.permit.run();
+            let (mut start, mut rest) = (run.start, &fill.bytes[..]);
+            while start < run.end {
+                let end = (start + 1).next_multiple_of(SECTOR).min(run.end);
+                let Some(bytes) = rest.split_off(..(end - start) as usize) else { break };
+                self.held.entry(fill.permit.id()).or_default().insert(start, bytes.to_vec());
+                start = end;
             }
         }
         if is_dropped {
@@ -197,7 +205,7 @@ impl Harness {
         let parts = [usage.held_bytes, usage.in_flight_bytes, usage.detached_bytes];
         assert_eq!(parts.iter().sum::<u64>() + usage.free_bytes, BUDGET);
         assert_eq!(usage.budget_bytes, BUDGET);
-        let held: usize = self.held.values().map(|sectors| sectors.len()).sum();
+        let held: usize = self.held.values().map(BTreeMap::len).sum();
         assert_eq!(usage.held_bytes, held as u64 * SECTOR);
         assert_eq!(usage.in_flight_bytes, self.in_flight_bytes());
         assert!(usage.in_flight_bytes <= BUDGET / 2);
@@ -216,11 +224,10 @@ impl Harness {
         }
         self.leases.clear();
         self.reclaim();
-        for (block, sector) in
-            self.held.iter().flat_map(|(id, held)| held.keys().map(move |sector| (*id, *sector)))
+        for (block, start) in
+            self.held.iter().flat_map(|(id, held)| held.keys().map(move |start| (*id, *start)))
         {
-            let bytes = &self.held[&block][&sector];
-            let start = sector * SECTOR;
+            let bytes = &self.held[&block][&start];
             let want = ByteRange::new(start, start + bytes.len() as u64);
             let Read::Hit(leases) = self.store.read(block, want, ReadKind::Large) else {
                 panic!("it was lost")
@@ -231,31 +238,32 @@ impl Harness {
     }
 
     fn missing(&self, index: u32, want: ByteRange) -> Option<ByteRange> {
-        let end = want.end.min(block_len(index));
-        let is_missing = |sector: &u64| {
-            let held = self.held.get(&id(index)).is_some_and(|held| held.contains_key(sector));
-            !held && self.fill_of(id(index), sector * SECTOR).is_none()
+        let is_missing = |at: &u64| {
+            self.held_byte(id(index), *at).is_none() && self.fill_of(id(index), *at).is_none()
         };
-        let sectors = want.start / SECTOR..end.div_ceil(SECTOR);
-        let first = sectors.clone().find(is_missing)?;
-        let run = (first..sectors.end).take_while(is_missing).count() as u64;
-        Some(ByteRange::new(first * SECTOR, ((first + run) * SECTOR).min(block_len(index))))
+        let first = (want.start..want.end).find(is_missing)?;
+        let sectors = want.rounded_out(SECTOR);
+        let before = (sectors.start..first).rev().take_while(is_missing).count();
+        let after = (first..sectors.end.min(block_len(index))).take_while(is_missing).count();
+        Some(ByteRange::new(first - before as u64, first + after as u64))
     }
 
-    /// The fill whose run's sectors hold the byte at `at`.
+    /// The fill whose run has the byte at `at`.
     fn fill_of(&self, id: BlockId, at: u64) -> Option<&ModelFill> {
         let byte = ByteRange::new(at, at + 1);
-        self.fills
-            .iter()
-            .find(|fill| fill.is_of(id) && fill.permit.run().rounded_out(SECTOR).contains(byte))
+        self.fills.iter().find(|fill| fill.is_of(id) && fill.permit.run().contains(byte))
     }
 
     fn byte_at(&self, id: BlockId, at: u64) -> Option<u8> {
         if let Some(fill) = self.fill_of(id, at) {
             return fill.bytes.get((at - fill.permit.run().start) as usize).copied();
         }
-        let sector = self.held.get(&id)?.get(&(at / SECTOR))?;
-        sector.get((at % SECTOR) as usize).copied()
+        self.held_byte(id, at)
+    }
+
+    fn held_byte(&self, id: BlockId, at: u64) -> Option<u8> {
+        let (start, bytes) = self.held.get(&id)?.range(..=at).next_back()?;
+        bytes.get((at - start) as usize).copied()
     }
 
     fn in_flight_bytes(&self) -> u64 {

@@ -1,4 +1,4 @@
-//! Small objects in shared slots: how many fit, what they weigh, and that moving them changes no byte.
+//! Small objects and isolated ranges in shared slots: how many fit, what they weigh, and that moving them changes no byte.
 
 use nilas_base::{KIB, MIB, Rng};
 
@@ -148,6 +148,61 @@ fn blocks_and_leases_keep_their_bytes_while_packs_change() {
     }
     drop(leased);
     (0..300).for_each(|index| store.remove(id(index)));
+    store.reclaim();
+    assert_eq!(store.usage().free_bytes, store.usage().budget_bytes);
+}
+
+#[test]
+fn the_tables_of_isolated_ranges_stay_within_the_budget() {
+    for ranges_per_block in [1, 2, 5, 9, 16] {
+        let mut store = store(130 * SECTOR, EvictionKind::DEFAULT);
+        for number in 0..5000 {
+            let (index, start) = (number / ranges_per_block, number % ranges_per_block * 12 * KIB);
+            let run = range(start + 4 * KIB, start + 8 * KIB);
+            let mut permit = store.begin_fill(id(index as u32), run).expect("there is room");
+            store.append(&mut permit, &[0; 4096]);
+            store.end_fill(permit);
+            store.protect(id(index as u32), run, Protection::Warmed, 0);
+            check_budget(&store, 130 * SECTOR);
+        }
+    }
+}
+
+#[test]
+fn parts_of_sectors_keep_their_bytes_while_packs_change() {
+    let mut rng = Rng::from_seed(3);
+    let contents: Vec<Vec<u8>> = (0..40).map(|index| content(index, range(0, BLOCK))).collect();
+    let mut store = store(2 * MIB, EvictionKind::DEFAULT);
+    let mut leased: Vec<(Lease, &[u8])> = Vec::new();
+    for _ in 0..5000 {
+        let (index, start) = (rng.below(40) as u32, rng.below(BLOCK));
+        let want = range(start, BLOCK.min(start + 1 + rng.below(40 * KIB)));
+        let bytes = |of: ByteRange| &contents[index as usize][of.start as usize..of.end as usize];
+        while let Some(gap) = store.missing(id(index), want, BLOCK) {
+            let pages = gap.intersection(want.rounded_out(4 * KIB));
+            let run = pages.filter(|_| rng.chance(7, 8)).unwrap_or(gap);
+            let mut permit = store.begin_fill(id(index), run).expect("there is room");
+            store.append(&mut permit, bytes(run));
+            store.end_fill(permit);
+        }
+        assert!(store.pieces(id(index), want).concat() == bytes(want));
+        let Read::Hit(mut leases) = store.read(id(index), want, ReadKind::Small) else { panic!() };
+        // The lease limit may end a read early.
+        assert!(
+            bytes(want).starts_with(&leases.iter().map(|it| &it[..]).collect::<Vec<_>>().concat())
+        );
+        let lease = leases.remove(0);
+        let length = lease.len();
+        leased.push((lease, &bytes(want)[..length]));
+        if leased.len() > 3 {
+            let (lease, expected) = leased.swap_remove(rng.below(4) as usize);
+            assert!(*lease == *expected, "a lease changed");
+        }
+        check_budget(&store, 2 * MIB);
+    }
+    assert!(store.evictions() > 500);
+    drop(leased);
+    (0..40).for_each(|index| store.remove(id(index)));
     store.reclaim();
     assert_eq!(store.usage().free_bytes, store.usage().budget_bytes);
 }

@@ -3,7 +3,7 @@
 use nilas_base::ByteRange;
 use proptest::prelude::*;
 
-use super::model::{Harness, block_len};
+use super::model::{Harness, SECTOR, block_len};
 use crate::policy::eviction::EvictionKind;
 use crate::store::ReadKind;
 
@@ -12,7 +12,7 @@ const BLOCKS: u32 = 12;
 #[derive(Clone, Debug)]
 enum Operation {
     Read { index: u32, want: ByteRange, kind: ReadKind, keep: bool },
-    BeginFill { index: u32, want: ByteRange },
+    BeginFill { index: u32, want: ByteRange, is_narrow: bool },
     Append { fill: usize, bytes_max: u64 },
     EndFill { fill: usize, is_dropped: bool },
     Remove { index: u32 },
@@ -37,7 +37,11 @@ fn operation() -> impl Strategy<Value = Operation> {
                 let kind = if is_small { ReadKind::Small } else { ReadKind::Large };
                 Read { index, want, kind, keep }
             }),
-        5 => block_and_range().prop_map(|(index, want)| BeginFill { index, want }),
+        4 => block_and_range().prop_map(|(index, want)| BeginFill { index, want, is_narrow: false }),
+        3 => (block_and_range(), 1..2 * SECTOR).prop_map(|((index, want), bytes)| {
+            let want = ByteRange::new(want.start, want.end.min(want.start + bytes));
+            BeginFill { index, want, is_narrow: true }
+        }),
         6 => (any::<usize>(), 1..2048_u64)
             .prop_map(|(fill, bytes_max)| Append { fill, bytes_max }),
         4 => (any::<usize>(), prop::bool::weighted(0.2))
@@ -52,7 +56,9 @@ fn operation() -> impl Strategy<Value = Operation> {
 fn apply(harness: &mut Harness, operation: Operation) {
     match operation {
         Operation::Read { index, want, kind, keep } => harness.read(index, (want, kind), keep),
-        Operation::BeginFill { index, want } => harness.begin_fill(index, want),
+        Operation::BeginFill { index, want, is_narrow } => {
+            harness.begin_fill(index, want, is_narrow)
+        }
         Operation::Append { fill, bytes_max } => harness.append(fill, bytes_max),
         Operation::EndFill { fill, is_dropped } => harness.end_fill(fill, is_dropped),
         Operation::Remove { index } => harness.remove(index),

@@ -41,7 +41,7 @@ fn read(store: &mut Store, indexes: Range<u32>, share: ShareId, times: usize) {
 }
 
 fn held_bytes(store: &Store, index: u32) -> u64 {
-    store.index.find(id(index)).map_or(0, |it| store.index.get(it).sectors.bytes(SECTOR as u32))
+    store.index.find(id(index)).map_or(0, |it| store.index.get(it).extents.bytes(SECTOR as u32))
 }
 
 fn held(store: &Store, indexes: Range<u32>) -> usize {

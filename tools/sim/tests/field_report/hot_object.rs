@@ -9,7 +9,7 @@ use nilas_sim::client::answer::Answer;
 use nilas_sim::client::{Ask, Connection, Pace};
 use nilas_sim::judge::Leniency;
 use nilas_sim::node::NodeShape;
-use nilas_sim::scenario::SmallBudget;
+use nilas_sim::scenario::{SmallBudget, SmallGeometry};
 use nilas_sim::stage::{FAIR, Stage, small_shape};
 use nilas_sim::watch::When;
 
@@ -165,4 +165,20 @@ fn scans_are_not_replicated_and_what_has_cooled_down_gives_its_memory_back() {
     assert_eq!(cold.1, data_bytes);
     // The home keeps its revocation counter.
     assert!(cold.0 < mapping_bytes + 256 && hot.0 > mapping_bytes + 2000, "{hot:?} {cold:?}");
+}
+
+#[test]
+fn a_hot_isolated_range_is_copied_without_the_rest_of_its_sector() {
+    let geometry = SmallGeometry {
+        block_bytes: 256 << 10,
+        data_sector_bytes: 64 << 10,
+        metadata_sector_bytes: 4 << 10,
+    };
+    let mut node = Node::new(NodeShape { geometry, ..small_shape() }, &[256 << 10]);
+    let asks = [(0, node.stage.range(0, 100 << 10, 4 << 10))];
+    node.repeat(15, &asks);
+    let calls = node.calls();
+    node.repeat(5, &asks);
+    assert_eq!(node.calls(), calls);
+    assert_eq!(node.stage.origin.count.borrow().body_bytes, 4 << 10);
 }

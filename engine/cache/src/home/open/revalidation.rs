@@ -9,6 +9,7 @@ use std::sync::Arc;
 use nilas_base::ByteRange;
 use nilas_net::range::Resolved;
 use nilas_origin::Signer;
+use nilas_shards::store::ShortRead;
 
 use super::install::needs_decryption;
 use super::lookup::is_revalidated_by_head;
@@ -36,16 +37,40 @@ pub(super) async fn plan(
         return Some(Plan::new(shard, name, want, None));
     }
     if let Some(gap) = gap.filter(|_| !want.checksums) {
-        let (class, _) = known.first_of_a_class(gap);
-        let sector_bytes = shard.settings.sector_bytes(class);
-        let part = first_question((gap.start, gap.end), shard.geometry.block_bytes, sector_bytes);
-        return Some(Plan::of_part(name, part));
+        return Some(Plan::of_part(name, part_for(shard, known, gap).await));
     }
     if want.body && needs_decryption(known, signer) {
         return Some(Plan::of_part(name, ByteRange::new(0, 1)));
     }
     is_revalidated_by_head(shard, name.as_ref().as_ref(), want.body)
         .then(|| Plan::of_revalidation(name, want))
+}
+
+/// What to request for a gap, as a fill would: its pages if it is isolated, or else its sectors up to the cached bytes on
+/// either side. An owner adopts only bytes that it lacks.
+async fn part_for(shard: &Shard, known: &Arc<Mapping>, gap: ByteRange) -> ByteRange {
+    let (class, _) = known.first_of_a_class(gap);
+    let sector_bytes = shard.settings.sector_bytes(class);
+    let mut part = first_question((gap.start, gap.end), shard.geometry.block_bytes, sector_bytes);
+    let pages = gap.rounded_out(shard.settings.page_bytes(class));
+    if pages.contains(part) {
+        return part;
+    }
+    let surroundings = ByteRange::new(part.start.saturating_sub(1), part.end + 1);
+    let held = residency::resident_or_filling(shard, known, surroundings).await;
+    let block = shard.geometry.block_range(shard.geometry.block_index(gap.start), known.length);
+    let in_block = ByteRange::new(gap.start - block.start, gap.end - block.start);
+    if held.is_empty() && ShortRead::of(in_block, block.len(), sector_bytes).is_some() {
+        return pages;
+    }
+    for cached in held {
+        if cached.end <= pages.start {
+            part.start = part.start.max(cached.end);
+        } else if cached.start >= pages.end {
+            part.end = part.end.min(cached.start);
+        }
+    }
+    part
 }
 
 /// The first run of bytes that is neither cached nor being fetched, among those that the response would request at once.

@@ -32,7 +32,7 @@ pub(crate) async fn spread(
     }
 }
 
-/// The whole sectors of `range`, cut at the borders of blocks and stores; the object's end counts as a sector's.
+/// The whole pages of `range`, cut at the borders of blocks and stores; the object's end counts as a page's.
 fn pieces(shard: &Shard, mapping: &Mapping, range: ByteRange) -> Vec<(StoreClass, ByteRange)> {
     let mut pieces = Vec::new();
     let mut rest = range;
@@ -41,25 +41,24 @@ fn pieces(shard: &Shard, mapping: &Mapping, range: ByteRange) -> Vec<(StoreClass
         let index = shard.geometry.block_index(part.start);
         let block = shard.geometry.block_range(index, mapping.length);
         let end = block.end.min(part.end);
-        let sectors = whole_sectors(shard, mapping, (class, ByteRange::new(part.start, end)));
-        pieces.extend(sectors.map(|sectors| (class, sectors)));
+        let pages = whole_pages(shard, mapping, (class, ByteRange::new(part.start, end)));
+        pieces.extend(pages.map(|pages| (class, pages)));
         rest.start = end;
     }
     pieces
 }
 
-/// The whole sectors within part of a block. The object's end counts as a sector border. If the tail begins within a
-/// data sector, readers fetch that sector later, because pieces must not overlap.
-fn whole_sectors(
+/// The whole pages within part of a block. The object's end counts as a page border.
+fn whole_pages(
     shard: &Shard,
     mapping: &Mapping,
     (class, part): (StoreClass, ByteRange),
 ) -> Option<ByteRange> {
-    let sector_bytes = shard.settings.sector_bytes(class);
-    let start = part.start.next_multiple_of(sector_bytes);
+    let page_bytes = shard.settings.page_bytes(class);
+    let start = part.start.next_multiple_of(page_bytes);
     let end = match part.end == mapping.length {
         true => part.end,
-        false => part.end / sector_bytes * sector_bytes,
+        false => part.end / page_bytes * page_bytes,
     };
     (start < end).then(|| ByteRange::new(start, end))
 }

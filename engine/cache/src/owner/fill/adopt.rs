@@ -39,7 +39,7 @@ fn permit_for_all(shard: &Shard, want: &BlockWant) -> Option<FillPermit> {
         let mut stores = shard.owner.stores.borrow_mut();
         stores.of(want.class).missing(want.id(), want.range, block_bytes)?
     };
-    if missing == want.range { permit(shard, want, missing) } else { None }
+    if missing.contains(want.range) { permit(shard, want, want.range) } else { None }
 }
 
 async fn adopt(
