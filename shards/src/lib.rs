@@ -38,10 +38,11 @@ pub use runtime::pin::{
 };
 pub use runtime::probe::{Finding, ProbeReport, RingChoice, Severity, probe};
 pub use runtime::reactor::alarm::Alarm;
+pub use runtime::reactor::backlog::RECEIVE_BACKLOG_BYTES_MAX;
 pub use runtime::reactor::sleep::Elapsed;
 pub use runtime::reactor::turn::Wait;
 pub use runtime::reactor::{Reactor, Reading};
-pub use runtime::socket::Socket;
+pub use runtime::socket::{SOCKET_BYTES, Socket};
 pub use sys::heap::limit_allocator_arenas;
 pub use sys::inherited::take_inherited_descriptors;
 pub use sys::page::memory_page_bytes;

@@ -101,8 +101,8 @@ pub enum Operation {
     /// Connects to an address.
     Connect { address: SocketAddr },
     /// Receives into the ring's own buffers until cancelled, out of buffers, or at the end of the
-    /// stream.
-    ReceiveHeads { socket: EndpointKey },
+    /// stream. Unless it `repeats`, it also ends after one buffer.
+    ReceiveHeads { socket: EndpointKey, repeats: bool },
     /// Receives once into the buffer's free space.
     Receive {
         socket: EndpointKey,
@@ -115,7 +115,7 @@ pub enum Operation {
         /// At least one must have free space.
         buffers: Vec<Buffer>,
     },
-    /// Sends all parts.
+    /// Sends all parts or, if they must not wait, the bytes that the socket takes at once.
     Send {
         socket: EndpointKey,
         /// Must not be empty.
@@ -152,7 +152,7 @@ pub enum Outcome {
     Head(io::Result<Received>),
     /// Of [`Operation::Receive`].
     Received(io::Result<usize>, Buffer),
-    /// Of [`Operation::Send`]; the count is that of all parts.
+    /// Of [`Operation::Send`]; the count is that of all parts, unless they must not wait.
     Sent(io::Result<usize>, Parts),
     /// Of [`Operation::ReadAt`] and [`Operation::ReceiveVectored`].
     Read(io::Result<usize>, Vec<Buffer>),

@@ -54,7 +54,7 @@ pub(crate) use isolated::ISOLATED_EXTENTS_MAX;
 pub use isolated::ShortRead;
 pub(crate) use pack::{is_packable, packed_bytes};
 pub(crate) use read::{LEASES_PER_READ_MAX, ZERO_COPY_READ_BYTES_MAX};
-pub use read::{Leases, READ_BYTES_MAX, Read, ReadKind, leased_bytes};
+pub use read::{Leases, READ_BYTES_MAX, Read, ReadKind, are_spare, leased_bytes};
 pub use usage::Usage;
 
 /// At most one block is protected for every four sectors of the arena, which bounds the memory of their table.

@@ -42,6 +42,7 @@ mod unix;
 on_backends!([io_uring, epoll, simulated] {
     stream::bytes_come_back_from_an_echo,
     stream::pipelined_heads_arrive_in_order,
+    stream::many_unread_sockets_share_a_bounded_backlog,
     stream::a_body_follows_its_head_through_a_pause,
     stream::a_big_vectored_send_arrives_whole_at_a_slow_reader,
     stream::the_end_of_a_stream_is_an_empty_receive,

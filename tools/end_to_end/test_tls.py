@@ -306,7 +306,7 @@ def test_a_connection_over_the_limit_gets_slow_down_over_tls(tmp_path):
 
 @pytest.mark.sample("*")
 @pytest.mark.parametrize("ring", RINGS)
-def test_stalled_readers_fill_the_slabs_but_block_nobody(ring, tmp_path):
+def test_stalled_readers_leave_half_of_the_slabs_to_others(ring, tmp_path):
     keys = {"server.shards": 1, "tls.buffer_bytes_per_shard": "1MiB", "cache.data_bytes": "128MiB"}
     with TlsNode(tmp_path, ring, keys | {"limits.send_idle_timeout": "1h"}) as node:
         gauge = lambda name: node.metric(f'nilas_{name}_bytes{{resource="tls",shard="0"}}')
@@ -314,8 +314,9 @@ def test_stalled_readers_fill_the_slabs_but_block_nobody(ring, tmp_path):
         stalled = [node.connect() for _ in range(6)]
         for each in stalled:
             each.sendall(node.request(GET) * 8)
-        until("every slab is taken", lambda: 0 < gauge("used") == gauge("ceiling") <= 1 << 20, SEEN_SECONDS_MAX)
+        until("a slab is taken", lambda: gauge("used") > 0, SEEN_SECONDS_MAX)
         assert node.ask(node.connect()) == (200, NOISE)
+        until("half of the slabs are free", lambda: 0 < 2 * gauge("used") <= gauge("ceiling") <= 1 << 20, SEEN_SECONDS_MAX)
         for each in stalled:
             each.close()
         until("the slabs are returned", lambda: gauge("used") == 0, SEEN_SECONDS_MAX)

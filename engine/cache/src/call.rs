@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use nilas_base::{ByteRange, ShardId};
+use nilas_base::ByteRange;
 use nilas_net::peer::{Body, Lifetime, Scope};
 use nilas_net::range::RangeForm;
 use nilas_origin::{AnswerBody, IdentityId, OriginAnswer, OriginError, Signer};
@@ -55,8 +55,10 @@ pub enum Call {
     InvalidateBucket(BucketCall, Stage),
     /// To every shard: purges a key, a prefix or a bucket.
     Purge(PurgeCall),
-    /// To every shard: finds, and may close, stalled sends that hold a resource which other requests wait for.
+    /// To every shard: finds, and may close, stalled sends that hold buffers which other requests wait for.
     Relieve(RelieveCall),
+    /// To a block's owner: a response has dropped its leases from the start of these bytes on, and will read them again.
+    Rewind(BlockWant),
     /// To the home: the origin no longer has the version of this mapping.
     Forget(Arc<Mapping>),
     /// To the home: the origin has denied this identity access to this object.
@@ -175,6 +177,7 @@ impl Call {
             | Call::Written(_)
             | Call::InvalidateBucket(..)
             | Call::Relieve(_)
+            | Call::Rewind(_)
             | Call::Vouch(_)
             | Call::Peek(..)
             | Call::Resident(_)
@@ -442,11 +445,9 @@ pub enum ReadAnswer {
 /// See [`Call::Relieve`].
 #[derive(Debug)]
 pub struct RelieveCall {
-    /// The resource that other requests wait for.
-    pub scarce: Scarce,
     /// How long a send must have stalled to be closed; `None` only measures.
     pub cut_from: Option<Duration>,
-    /// The longest stall among the sends that hold the resource.
+    /// The longest stall among the sends of relayed responses.
     pub longest: Duration,
 }
 
@@ -471,19 +472,6 @@ pub struct BodyAt {
     pub body: AnswerBody,
     /// The offset of its next byte in the object.
     pub offset: u64,
-}
-
-/// A limited resource that connections hold while they send.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scarce {
-    /// Leases on a shard's store.
-    Leases {
-        /// The shard that owns the store.
-        owner: ShardId,
-        class: StoreClass,
-    },
-    /// The memory of the connection's own shard for bytes in transit.
-    Buffers,
 }
 
 /// The body of a write that the origin has confirmed, and the ETag of the new version.

@@ -7,8 +7,9 @@ use nilas_shards::Delivered;
 use crate::call::Call;
 use crate::home::{invalidate, open, purge, remote, residency, written};
 use crate::object::identity::ObjectName;
-use crate::owner::{copy, disk, fill, stall};
+use crate::owner::{copy, disk, fill};
 use crate::port::table_index;
+use crate::s3::stall;
 use crate::shard::Shard;
 
 /// Handles a call. The handler replies immediately or later.
@@ -38,7 +39,15 @@ pub(crate) fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
         Call::Written(_) => written::serve(shard, delivered),
         Call::InvalidateBucket(..) => invalidate::serve_bucket(shard, delivered),
         Call::Purge(_) => purge::serve_here(shard, delivered),
-        Call::Relieve(_) => stall::serve(shard, delivered),
+        Call::Relieve(call) => {
+            stall::serve(shard, call);
+            delivered.reply();
+        }
+        Call::Rewind(want) => {
+            want.expect_read(shard);
+            *delivered = Call::Empty;
+            delivered.reply();
+        }
         Call::Forget(_) => invalidate::serve_forget(shard, delivered),
         Call::Refuse(..) => invalidate::serve_refuse(shard, delivered),
         Call::Vouch(vouchers) => {

@@ -4,9 +4,8 @@ pub(crate) mod copy;
 pub mod disk;
 pub mod fill;
 pub(crate) mod protect;
-pub mod stall;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 
 use nilas_base::HashMap;
 use nilas_shards::Delivered;
@@ -27,8 +26,6 @@ pub struct OwnerState {
     pub waiting: RefCell<HashMap<BlockId, Vec<Delivered<Call>>>>,
     /// Reads that wait for memory.
     pub(crate) lines: RefCell<WaitQueues>,
-    /// Whether the task that closes stalled sends is running.
-    pub(crate) seeks_relief: Cell<bool>,
 }
 
 impl OwnerState {
@@ -38,7 +35,6 @@ impl OwnerState {
             disk,
             waiting: RefCell::default(),
             lines: RefCell::default(),
-            seeks_relief: Cell::new(false),
         }
     }
 }

@@ -14,5 +14,6 @@ mod put;
 mod relay;
 mod request;
 pub mod sampler;
+pub(crate) mod stall;
 pub mod state;
 pub mod tls;

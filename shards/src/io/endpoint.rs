@@ -219,6 +219,17 @@ impl Endpoint {
         }
     }
 
+    /// Zero if it is unknown.
+    pub(crate) fn send_room_bytes(&self, unsent_bytes_max: u32) -> usize {
+        match &self.0 {
+            Kind::Stream(stream) => {
+                socket::send_room_bytes(stream.as_raw_fd(), unsent_bytes_max).unwrap_or(0)
+            }
+            Kind::Simulated(endpoint) => endpoint.send_room_bytes(),
+            _ => 0,
+        }
+    }
+
     pub(crate) fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
         match &self.0 {
             Kind::Stream(stream) => socket::limit_unsent(stream.as_raw_fd(), bytes),

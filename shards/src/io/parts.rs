@@ -9,6 +9,7 @@ use bytes::Bytes;
 use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::rc::Rc;
 
 /// Enough for a head, the sixteen leases of one slice, and some framing.
@@ -22,6 +23,9 @@ const HEAD_BUFFER_BYTES_MIN: usize = 1 << 10;
 pub const POOLED_RESPONSES_MAX: usize = 4096;
 const POOLED_HEAD_BYTES_MAX: usize = POOLED_RESPONSES_MAX * HEAD_BUFFER_BYTES_MIN;
 
+/// The memory of a send with a head of the usual size, without its body.
+pub(crate) const SEND_BYTES: usize = size_of::<PartsBody>() + HEAD_BUFFER_BYTES_MIN;
+
 /// Owned pieces of one send, in order.
 pub struct Parts {
     body: Option<Box<PartsBody>>,
@@ -33,6 +37,8 @@ pub(crate) struct PartsBody {
     bytes: usize,
     /// Whether all parts may be kept after the send has completed.
     may_outlive_send: bool,
+    /// Whether the send waits for room in the socket. Otherwise it ends with the bytes that fit at once.
+    waits: bool,
     path: SendPath,
     message: Message<PARTS_MAX>,
 }
@@ -112,8 +118,43 @@ impl Parts {
         self.body().parts.iter().map(Part::bytes)
     }
 
+    /// As [`Parts::slices`], without the first `skipped_bytes`. Some slices may be empty.
+    pub fn slices_from(&self, mut skipped_bytes: usize) -> impl Iterator<Item = &[u8]> {
+        self.slices().map(move |slice| {
+            let skipped = skipped_bytes.min(slice.len());
+            skipped_bytes -= skipped;
+            &slice[skipped..]
+        })
+    }
+
     pub(crate) fn may_outlive_send(&self) -> bool {
         self.body().may_outlive_send
+    }
+
+    #[inline]
+    pub(crate) fn waits(&self) -> bool {
+        self.body().waits
+    }
+
+    /// Makes the send end when the socket is full, and release all parts.
+    pub(crate) fn forbid_waiting(&mut self) {
+        let body = self.body_mut();
+        (body.waits, body.may_outlive_send) = (false, false);
+    }
+
+    /// The length of the parts before the first lease, which cannot be read again from a store.
+    pub fn head_bytes(&self) -> usize {
+        let head = self.body().parts.iter().take_while(|part| !matches!(part, Part::Lease(_)));
+        head.map(|part| part.bytes().len()).sum()
+    }
+
+    /// Copies a range of the bytes.
+    pub(crate) fn copy(&self, range: Range<usize>) -> Bytes {
+        let mut copy = Vec::with_capacity(range.len());
+        for slice in self.slices_from(range.start) {
+            copy.extend_from_slice(&slice[..slice.len().min(range.len() - copy.len())]);
+        }
+        copy.into()
     }
 
     pub(crate) fn path(&self) -> &SendPath {
@@ -196,7 +237,8 @@ impl Drop for Parts {
     fn drop(&mut self) {
         let mut body = self.body.take().expect("present until dropped");
         body.parts.clear();
-        (body.bytes, body.may_outlive_send, body.path) = (0, true, SendPath::Copy);
+        (body.bytes, body.path) = (0, SendPath::Copy);
+        (body.may_outlive_send, body.waits) = (true, true);
         let mut pool = self.pools.parts.borrow_mut();
         if pool.len() < POOLED_RESPONSES_MAX {
             pool.push(body);
@@ -247,6 +289,10 @@ impl HeadBuffer {
     pub fn clear(&mut self) {
         self.bytes.clear();
     }
+
+    pub(crate) fn capacity(&self) -> usize {
+        self.bytes.capacity()
+    }
 }
 
 impl io::Write for HeadBuffer {
@@ -294,6 +340,7 @@ impl Pools {
                 parts: ArrayVec::new(),
                 bytes: 0,
                 may_outlive_send: true,
+                waits: true,
                 path: SendPath::Copy,
                 message: Message::empty(),
             })

@@ -281,8 +281,8 @@ impl Ring for EpollRing {
                 self.start_on_socket(token, Attempt::Accept { listener, transport });
             }
             Operation::Connect { address } => self.start_connect(token, address),
-            Operation::ReceiveHeads { socket } => {
-                self.start_on_socket(token, Attempt::Heads { socket });
+            Operation::ReceiveHeads { socket, repeats } => {
+                self.start_on_socket(token, Attempt::Heads { socket, repeats });
             }
             Operation::Receive { socket, buffer } => {
                 self.start_on_socket(token, Attempt::Receive { socket, buffer });
@@ -296,6 +296,8 @@ impl Ring for EpollRing {
                     let outcome = Outcome::Sent(Ok(sent_bytes), parts);
                     return self.finished.push(Completion { token, outcome, more: false });
                 }
+                // No event will come for a send that does not wait, so it is always attempted.
+                self.watched(socket).writable |= !parts.waits();
                 self.start_on_socket(token, Attempt::Send { socket, parts, sent_bytes });
             }
             operation @ (Operation::ReadAt { .. }

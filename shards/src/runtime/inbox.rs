@@ -93,10 +93,10 @@ impl<T> Inbox<T> {
         self.state.borrow().stream == Stream::Idle
     }
 
-    /// Takes the buffered results and discards errors, which the next receive encounters again.
-    pub(crate) fn take_arrived(&self) -> Vec<T> {
-        let arrived = std::mem::take(&mut self.state.borrow_mut().arrived);
-        arrived.into_iter().filter_map(Result::ok).collect()
+    /// Takes the next buffered result. It discards errors, which the next receive encounters again.
+    pub(crate) fn take_next(&self) -> Option<T> {
+        let mut state = self.state.borrow_mut();
+        std::iter::from_fn(|| state.arrived.pop_front()).find_map(Result::ok)
     }
 
     /// Handles one completion. `more` says whether the operation continues.
@@ -189,6 +189,6 @@ mod tests {
         assert!(!inbox.has_ended(Waker::noop()));
         inbox.deliver(Ok(1), false);
         assert!(inbox.has_ended(Waker::noop()));
-        assert_eq!(inbox.take_arrived(), [1]);
+        assert_eq!([inbox.take_next(), inbox.take_next()], [Some(1), None]);
     }
 }

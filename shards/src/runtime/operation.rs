@@ -139,6 +139,14 @@ impl Operations {
         })
     }
 
+    /// The sockets that are receiving heads.
+    pub(crate) fn receiving_heads(&self) -> impl Iterator<Item = &SocketCore> {
+        self.slots.iter().filter_map(|slot| match (&slot.state, &slot.keeper) {
+            (State::Repeating, Keeper::Socket(core)) => Some(&**core),
+            _ => None,
+        })
+    }
+
     fn slot(&mut self, token: Token) -> &mut Slot {
         let slot = &mut self.slots[token.index as usize];
         assert_eq!(slot.generation, token.generation, "a token is used until it is released");

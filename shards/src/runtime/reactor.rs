@@ -3,6 +3,7 @@
 //! the event loop.
 
 pub(crate) mod alarm;
+pub(crate) mod backlog;
 mod pace;
 mod paths;
 pub(crate) mod sleep;
@@ -56,6 +57,7 @@ pub(crate) struct Core {
     hooks: RefCell<Rc<[Hook]>>,
     completions: Cell<Vec<Completion>>,
     starved: RefCell<VecDeque<Weak<SocketCore>>>,
+    backlog: backlog::Backlog,
     spin: Cell<turn::Spin>,
     pacer: pace::Pacer,
     closing: Rc<Cell<bool>>,
@@ -82,6 +84,7 @@ impl Reactor {
             hooks: RefCell::default(),
             completions: Cell::default(),
             starved: RefCell::default(),
+            backlog: backlog::Backlog::default(),
             spin: Cell::default(),
             pacer: pace::Pacer::default(),
             closing: Rc::default(),

@@ -11,7 +11,7 @@ use std::task::Poll;
 
 use crate::io::buffer::Buffer;
 use crate::io::endpoint::{Delivery, Endpoint, Peer, Transport};
-use crate::io::parts::{Parts, SendPath};
+use crate::io::parts::{self, Parts, SendPath};
 use crate::io::received::Received;
 use crate::io::zero_copy::{self, Verdict, ZeroCopySends};
 use crate::ring::{Operation, Outcome};
@@ -23,6 +23,13 @@ use crate::sys::splice;
 /// The multishot receive pauses when this many receives of a socket are unread. Four hold 32 KiB of pipelined heads,
 /// and a connection that is not being read takes no more of the ring's buffers.
 const HEADS_ARRIVED_MAX: usize = 4;
+
+/// What [`Socket::send_some`] copies and waits with once the socket is full. The kernel resumes a send only when a third
+/// of its buffer is free, so a larger copy would save few lookups.
+const CARRIED_BYTES_MAX: usize = 2 << 10;
+
+/// The memory of a socket that sends a response, without leases and shared bytes.
+pub const SOCKET_BYTES: usize = size_of::<SocketCore>() + parts::SEND_BYTES + CARRIED_BYTES_MAX;
 
 /// One connection, on the reactor that accepted or opened it.
 pub struct Socket {
@@ -85,9 +92,9 @@ impl Socket {
         .await
     }
 
-    /// Stops the multishot receive before a sized one, and returns the bytes that it had already received: the start of
-    /// a body that followed its head. The next `receive_head` restarts it.
-    pub async fn pause_heads(&self) -> Vec<Received> {
+    /// Stops the multishot receive before a sized one, and returns the next bytes that it had already received: the start
+    /// of a body that followed its head. Call it until it returns `None`. The next `receive_head` restarts the receive.
+    pub async fn pause_heads(&self) -> Option<Received> {
         if let Some(token) = self.core.heads.end() {
             self.reactor.cancel(token);
         }
@@ -95,9 +102,7 @@ impl Socket {
             if self.core.heads.has_ended(context.waker()) { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
-        let mut arrived = self.core.heads.take_arrived();
-        arrived.retain(|received| !received.is_empty());
-        arrived
+        std::iter::from_fn(|| self.core.heads.take_next()).find(|received| !received.is_empty())
     }
 
     /// Receives once into the buffer's spare capacity. A count of zero means that the peer has closed. Heads must be
@@ -158,6 +163,37 @@ impl Socket {
             Outcome::Sent(Err(error), _) => Err(error),
             other => unreachable!("a send gives sent parts: {other:?}"),
         }
+    }
+
+    /// As [`Socket::send`], but holds no lease while it waits. It sends what the socket takes at once. If that is not
+    /// everything, it drops the parts and waits with a copy of the next few bytes, so it returns when the socket has room
+    /// again. Returns the length of the prefix that was sent, which includes [`Parts::head_bytes`].
+    pub async fn send_some(&self, mut parts: Parts) -> io::Result<usize> {
+        if parts.is_empty() {
+            return Ok(0);
+        }
+        let claim = Claim::of(&self.core.sending)?;
+        parts.forbid_waiting();
+        self.choose_path(&mut parts)?;
+        let operation = Operation::Send { socket: self.core.endpoint.key(), parts };
+        let (count, carried) = match self.operate(operation).await {
+            Outcome::Sent(count, parts) => {
+                let count = count?;
+                let end = (count + CARRIED_BYTES_MAX).clamp(parts.head_bytes(), parts.len());
+                (count, parts.copy(count..end))
+            }
+            other => unreachable!("a send gives sent parts: {other:?}"),
+        };
+        claim.release();
+        self.core.sent_bytes.update(|sent| sent + count as u64);
+        let mut parts = self.reactor.parts();
+        parts.push_bytes(carried);
+        Ok(count + self.send(parts).await?)
+    }
+
+    /// A cautious estimate of the bytes that a TCP socket takes without waiting, at the cost of one or two system calls.
+    pub fn send_room_bytes(&self) -> usize {
+        self.core.endpoint.send_room_bytes(self.core.unsent_bytes_max.get())
     }
 
     /// Chooses zero-copy for a large send if the network card can read the memory, or a splice if the kernel would copy
@@ -260,7 +296,8 @@ impl Socket {
     }
 
     fn begin_heads(&self) {
-        let operation = Operation::ReceiveHeads { socket: self.core.endpoint.key() };
+        let repeats = self.reactor.may_receive_ahead();
+        let operation = Operation::ReceiveHeads { socket: self.core.endpoint.key(), repeats };
         let token = self.reactor.start_repeating(operation, Keeper::Socket(Rc::clone(&self.core)));
         self.core.heads.began(token);
     }

@@ -216,12 +216,13 @@ impl Arena {
         }
         let mut lease = self.memory.lease(slot, range)?;
         self.counts.leased += u32::from(first);
-        // Once its send has completed, there is nothing to abort to recover such a lease. So these leases stay far
-        // below the limits.
-        if self.counts.leased <= self.slots_leased_max(ReadKind::Large) / OUTLIVING_DIVISOR
-            && self.has_ample_leases(0)
-        {
-            lease.allow_outliving_send();
+        // Leases that wait for clients thus never exceed half of the limit, and the other half keeps circulating.
+        if self.has_ample_leases(0) {
+            lease.mark_spare();
+            // Not even a time limit recovers a lease once its send has completed, so these stay lower still.
+            if self.counts.leased <= self.slots_leased_max(ReadKind::Large) / OUTLIVING_DIVISOR {
+                lease.allow_outliving_send();
+            }
         }
         Some(lease)
     }

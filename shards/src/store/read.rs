@@ -2,9 +2,11 @@
 //!
 //! A read copies nothing: it returns [`Lease`]s, which are references to slots that any thread may hold. A
 //! slot is reused only after its last lease has returned, even if its block is evicted earlier. Leased memory is
-//! limited, so that stalled clients cannot hold the whole arena. The limit counts sectors, because a lease on one byte
+//! limited, so that fills always find memory. The limit counts sectors, because a lease on one byte
 //! keeps its whole sector in memory. Large reads cannot use the last quarter of the limit, so they cannot starve small
 //! ones. At the limit a read returns [`Read::Full`], and [`Store::reclaim`] says when to retry.
+//!
+//! Only leases that were given far below the limit may wait for a client; see [`are_spare`].
 
 use arrayvec::ArrayVec;
 use nilas_base::ByteRange;
@@ -28,7 +30,7 @@ pub(crate) const ZERO_COPY_READ_BYTES_MAX: u64 = 512 << 10;
 pub enum ReadKind {
     /// Part of a small response. It may use the full limits.
     Small,
-    /// Part of a large response, whose client may stall for a long time. It leaves a reserve for small reads.
+    /// Part of a large response. It leaves a reserve for small reads.
     Large,
 }
 
@@ -39,6 +41,14 @@ pub type Leases = ArrayVec<Lease, LEASES_PER_READ_MAX>;
 #[inline]
 pub fn leased_bytes(leases: &[Lease]) -> u64 {
     leases.iter().map(|lease| lease.len() as u64).sum()
+}
+
+/// Whether the leases of one read may be held while a client is waited for. Otherwise their holder sends what the socket
+/// takes at once, drops them, and reads the rest again later.
+#[inline]
+pub fn are_spare(leases: &[Lease]) -> bool {
+    // When the last was given, the others counted as leased.
+    leases.last().is_none_or(Lease::is_spare)
 }
 
 /// The result of a read.
@@ -104,6 +114,14 @@ impl Store {
             self.release(id);
         }
         Read::Hit(leases)
+    }
+
+    /// Announces that a reader has dropped its leases unsent, and will read again from `start` of the block. That read
+    /// then does not count as a repeated one.
+    pub fn expect_read(&mut self, id: BlockId, start: u64) {
+        if let Some(number) = self.index.find(id) {
+            self.index.get_mut(number).expect_read(start);
+        }
     }
 
     /// Leases a prefix of `want`. Returns `None` if the block is not in the index.

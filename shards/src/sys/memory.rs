@@ -177,6 +177,7 @@ impl SlotMemory {
             slot,
             shared: self.shared.clone(),
             is_zero_copy: self.is_hot(slot),
+            is_spare: false,
             may_outlive_send: false,
             was_copied: false,
             is_freed: false,
@@ -271,6 +272,7 @@ pub struct Lease {
     slot: SlotNumber,
     shared: Arc<Shared>,
     is_zero_copy: bool,
+    is_spare: bool,
     may_outlive_send: bool,
     was_copied: bool,
     is_freed: bool,
@@ -299,6 +301,16 @@ impl Lease {
     /// they stay intact after the lease ends.
     pub(crate) fn is_zero_copy(&self) -> bool {
         self.is_zero_copy
+    }
+
+    /// Whether the store can do without the lease for as long as a client takes to read.
+    #[inline]
+    pub(crate) fn is_spare(&self) -> bool {
+        self.is_spare
+    }
+
+    pub(crate) fn mark_spare(&mut self) {
+        self.is_spare = true;
     }
 
     /// Whether the store allows the lease to be held until the peer has acknowledged its bytes.

@@ -145,6 +145,26 @@ pub(crate) fn delivery(socket: RawFd) -> io::Result<Delivery> {
     })
 }
 
+/// Estimates the bytes that a TCP socket takes without waiting, given its limit on unsent bytes.
+pub(crate) fn send_room_bytes(socket: RawFd, unsent_bytes_max: u32) -> io::Result<usize> {
+    let mut memory = [0_u32; libc::SK_MEMINFO_WMEM_QUEUED as usize + 1];
+    let mut length = size_of_val(&memory) as libc::socklen_t;
+    // SAFETY: pointer and length are those of an array of integers that lives until the call returns.
+    check(unsafe {
+        let memory = memory.as_mut_ptr().cast();
+        libc::getsockopt(socket, libc::SOL_SOCKET, libc::SO_MEMINFO, memory, &raw mut length)
+    })?;
+    let queued_bytes = memory[libc::SK_MEMINFO_WMEM_QUEUED as usize];
+    // The buffer also holds the kernel's record of each packet.
+    let free_bytes = memory[libc::SK_MEMINFO_SNDBUF as usize].saturating_sub(queued_bytes) / 4 * 3;
+    let mut unsent_bytes: u32 = 0;
+    if queued_bytes > 0 && unsent_bytes_max < u32::MAX {
+        // SAFETY: the pointer is that of an integer that lives until the call returns.
+        check(unsafe { libc::ioctl(socket, libc::SIOCOUTQNSD as _, &raw mut unsent_bytes) })?;
+    }
+    Ok(free_bytes.min(unsent_bytes_max.saturating_sub(unsent_bytes)) as usize)
+}
+
 /// Sets `TCP_NOTSENT_LOWAT`.
 pub(crate) fn limit_unsent(socket: RawFd, bytes: u32) -> io::Result<()> {
     let bytes = bytes.try_into().unwrap_or(i32::MAX);

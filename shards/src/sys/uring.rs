@@ -428,6 +428,9 @@ fn rest_of_send(pending: &mut InFlight, result: i32, is_refused: bool) -> Option
         return None;
     };
     *sent_bytes += usize::try_from(result).unwrap_or(0);
+    if !parts.waits() {
+        return None;
+    }
     // If polling fails, as on a half-closed socket, a kernel worker does the send, and it waits
     // only on a blocking socket.
     let waits_now = result == -libc::EAGAIN
@@ -480,7 +483,10 @@ fn finished(
             let restored =
                 if is_made_blocking { socket::set_nonblocking(socket.0, true) } else { Ok(()) };
             let whole = match restored.and(result) {
-                Ok(_) if sent_bytes == parts.len() => Ok(sent_bytes),
+                Ok(_) if sent_bytes == parts.len() || !parts.waits() => Ok(sent_bytes),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock && !parts.waits() => {
+                    Ok(sent_bytes)
+                }
                 Ok(_) => Err(io::Error::from_raw_os_error(libc::ECANCELED)),
                 Err(error) => Err(error),
             };

@@ -4,7 +4,7 @@
 use crate::stage::{Stage, connection, listener, receive, send};
 use bytes::Bytes;
 use nilas_base::Rng;
-use nilas_shards::{Buffer, PARTS_MAX, Peer, Transport};
+use nilas_shards::{Buffer, PARTS_MAX, Peer, RECEIVE_BACKLOG_BYTES_MAX, Transport};
 use std::io::ErrorKind;
 use std::net::Shutdown;
 use std::time::Duration;
@@ -66,7 +66,7 @@ pub(crate) fn a_body_follows_its_head_through_a_pause(stage: &Stage) {
         });
         for _ in 0..3 {
             let mut bytes = receive(&server, 4).await;
-            for received in server.pause_heads().await {
+            while let Some(received) = server.pause_heads().await {
                 bytes.extend_from_slice(&received);
             }
             let whole = 4 + body.len();
@@ -188,6 +188,44 @@ pub(crate) fn a_reader_that_does_not_read_takes_no_more_buffers(stage: &Stage) {
         }
         first.extend(receive(&server, length - first.len()).await);
         assert_eq!(first.len(), length);
+    });
+}
+
+pub(crate) fn many_unread_sockets_share_a_bounded_backlog(stage: &Stage) {
+    let reactor = stage.reactor();
+    let flood = Bytes::from_iter((0..100_000_u32).map(|index| (index % 251) as u8));
+    stage.block_on(async {
+        let mut pairs = Vec::new();
+        for _ in 0..200 {
+            let (client, server) = connection(&reactor).await;
+            // This leaves a multishot receive running.
+            send(&client, b"first").await.expect("it is open");
+            assert_eq!(receive(&server, 5).await, b"first");
+            pairs.push((client, server));
+        }
+        let (other_client, other_server) = pairs.pop().expect("there are many");
+        let mut servers = Vec::new();
+        for (client, server) in pairs {
+            let flood = flood.clone();
+            reactor.spawn(async move {
+                send(&client, &flood).await.expect("it is read in the end");
+            });
+            servers.push(server);
+            // All at once, they would run out of the ring's buffers, which also ends their receives.
+            reactor.sleep(Duration::from_millis(1)).await;
+        }
+        while reactor.receive_backlog_bytes() < RECEIVE_BACKLOG_BYTES_MAX / 3 {
+            reactor.sleep(Duration::from_millis(1)).await;
+        }
+        for _ in 0..50 {
+            send(&other_client, b"small").await.expect("it is open");
+            assert_eq!(receive(&other_server, 5).await, b"small");
+            assert!(reactor.receive_backlog_bytes() <= RECEIVE_BACKLOG_BYTES_MAX);
+        }
+        for server in servers {
+            assert!(receive(&server, flood.len()).await == flood);
+        }
+        assert_eq!(reactor.receive_backlog_bytes(), 0);
     });
 }
 

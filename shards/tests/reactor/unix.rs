@@ -61,7 +61,7 @@ fn bytes_pass_both_ways_and_the_peer_is_a_process(stage: &Stage) {
         }
         client.write_all(b"HEADbody").expect("it is open");
         assert_eq!(receive(&server, 8).await, b"HEADbody");
-        assert!(server.pause_heads().await.is_empty());
+        assert!(server.pause_heads().await.is_none());
         client.write_all(b"more").expect("it is open");
         let (count, buffer) = server.receive_into(Buffer::with_capacity(100)).await;
         assert_eq!((count.expect("it is open"), buffer.filled()), (4, &b"more"[..]));

@@ -87,6 +87,11 @@ impl BlockWant {
     pub fn id(&self) -> BlockId {
         self.mapping.block(self.index)
     }
+
+    /// Handles [`Call::Rewind`].
+    pub(crate) fn expect_read(&self, shard: &Shard) {
+        shard.owner.stores.borrow_mut().of(self.class).expect_read(self.id(), self.range.start);
+    }
 }
 
 /// The first part of `slice` that lies within one block and one store; `None` if the slice is empty.

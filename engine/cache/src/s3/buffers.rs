@@ -9,12 +9,17 @@
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use nilas_base::ShardId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::owner::stall::{self, MEMORY_WAIT_MAX};
+use super::stall;
 use crate::shard::Shard;
+
+/// How long a request waits for memory before it gets `SlowDown`: several times as long as it takes to close stalled
+/// connections.
+pub const MEMORY_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The most memory that one body in transit holds. For an upload: the piece being received, one held back, those queued
 /// for the origin's connection, and that connection's unsent bytes. For a response: the pieces queued for the client,

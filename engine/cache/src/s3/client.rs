@@ -14,21 +14,29 @@ use std::time::Duration;
 
 use nilas_base::Monotonic;
 use nilas_net::head::HEAD_BYTES_MAX;
+use nilas_net::tls::RECORD_PLAINTEXT_BYTES_MAX;
 use nilas_service::access::Account;
 use nilas_service::settings::ClientLimits;
-use nilas_shards::{Buffer, Delivery, Parts, Peer, Received, Socket};
+use nilas_shards::{Buffer, Delivery, Parts, Peer, Received, RingOptions, SOCKET_BYTES, Socket};
 
 use crate::metrics::Failure;
 use crate::s3::sampler::ResponseMeter;
 use crate::shard::Shard;
 
-use crate::call::Scarce;
 pub(crate) use link::{Link, Links, SendError};
 pub(crate) use proxy::is_trusted;
 pub(crate) use tls::HandshakeError;
 
 /// Memory for heads that a connection keeps from one request to the next.
 const HEAD_BYTES_KEPT_MAX: usize = 8 << 10;
+
+/// Every connection has memory for a head of this size and one more receive.
+const USUAL_HEAD_BYTES_MAX: usize = 2 << 10;
+/// One in so many of the connections that a shard admits may hold more than that, and at least [`LONG_HEADS_MIN`].
+const CONNECTIONS_PER_LONG_HEAD: usize = 16;
+const LONG_HEADS_MIN: usize = 32;
+/// The receive buffer grows in such steps, because doubling could leave half of it unused.
+const HEAD_BYTES_STEP: usize = 1 << 10;
 
 /// Two sends, so that the kernel has one left while the next is prepared. By default it would queue 4 MiB.
 const UNSENT_BYTES_MAX: u32 = 512 << 10;
@@ -40,14 +48,30 @@ const LINGER_BYTES_MAX: usize = 256 << 20;
 const LINGER_STEP_BYTES: usize = 1 << 20;
 const LINGER_MAX: Duration = Duration::from_secs(2);
 
+/// The most memory of a connection outside its task, without TLS. It includes a share of the long heads.
+pub(super) fn heap_bytes_max() -> usize {
+    let long_head_bytes = (HEAD_BYTES_MAX - USUAL_HEAD_BYTES_MAX) / CONNECTIONS_PER_LONG_HEAD;
+    size_of::<Link>() + SOCKET_BYTES + usual_received_bytes_max() + long_head_bytes
+}
+
+/// The receive buffer is fullest when a receive completes a head, and also brings pipelined requests.
+fn usual_received_bytes_max() -> usize {
+    USUAL_HEAD_BYTES_MAX + RingOptions::default().head_buffer_bytes
+}
+
+#[cold]
+fn grow(bytes: &mut Vec<u8>, more_bytes: usize) {
+    bytes.reserve_exact((bytes.len() + more_bytes).next_multiple_of(HEAD_BYTES_STEP) - bytes.len());
+}
+
 /// A client connection and its receive buffer.
 pub struct Client {
     shard: Rc<Shard>,
     link: Rc<Link>,
     /// Received and not yet consumed.
     ahead: Vec<u8>,
-    /// An empty vector that keeps its memory for the next head.
-    spare: Vec<u8>,
+    /// Counts among the shard's long heads while the receive buffer is larger than usual.
+    long_head: Option<Rc<()>>,
     /// The deadline for the head that is being received; set at its first byte.
     head_deadline: Option<Monotonic>,
     /// The account that is charged for the current request's bytes.
@@ -67,6 +91,8 @@ pub(crate) enum NoHead {
     Idle,
     /// The client took too long to complete a head.
     Slow,
+    /// The head is unusually long, and so are too many others.
+    NoMemory,
 }
 
 impl Client {
@@ -81,7 +107,7 @@ impl Client {
             shard,
             link,
             ahead: Vec::new(),
-            spare: Vec::new(),
+            long_head: None,
             head_deadline: None,
             account: None,
             peer,
@@ -128,7 +154,7 @@ impl Client {
     /// Takes what has been received and not consumed: the beginning of the next head.
     pub(crate) fn take_ahead(&mut self) -> Vec<u8> {
         self.head_deadline = None;
-        std::mem::replace(&mut self.ahead, std::mem::take(&mut self.spare))
+        std::mem::take(&mut self.ahead)
     }
 
     /// Returns the bytes that follow a head of `consumed` bytes to the receive buffer.
@@ -137,11 +163,20 @@ impl Client {
         self.ahead.extend_from_slice(&bytes[consumed..]);
     }
 
-    /// Keeps a head's memory for the next one.
-    pub(crate) fn recycle(&mut self, mut bytes: Vec<u8>) {
-        bytes.clear();
-        bytes.shrink_to(HEAD_BYTES_KEPT_MAX);
-        self.spare = bytes;
+    /// Makes `bytes` the receive buffer again, without those that a request has `consumed`.
+    pub(crate) fn recycle(&mut self, mut bytes: Vec<u8>, consumed: usize) {
+        if consumed < bytes.len() {
+            debug_assert!(self.ahead.is_empty(), "only a request with a body receives");
+            bytes.drain(..consumed);
+        } else if self.ahead.is_empty() {
+            bytes.clear();
+            bytes.shrink_to(HEAD_BYTES_KEPT_MAX);
+            self.long_head = None;
+        } else {
+            // The next request has arrived with the end of a body.
+            return;
+        }
+        self.ahead = bytes;
     }
 
     /// Receives more bytes of an incomplete head.
@@ -152,10 +187,29 @@ impl Client {
             false => (self.time_for_head(), NoHead::Slow),
         };
         match self.receive(limit, bytes).await {
+            Some(true) if bytes.len() > usual_received_bytes_max() => self.admit_long_head(bytes),
             Some(true) => Ok(()),
             Some(false) => Err(NoHead::Gone),
             None => Err(expired),
         }
+    }
+
+    /// Lets the receive buffer stay larger than usual, or frees it.
+    #[cold]
+    fn admit_long_head(&mut self, bytes: &mut Vec<u8>) -> Result<(), NoHead> {
+        // The memory of a TLS connection includes the plaintext of a record that began in an earlier receive.
+        let record_bytes = self.link.tls.get().map_or(0, |_| RECORD_PLAINTEXT_BYTES_MAX);
+        if self.long_head.is_some() || bytes.len() <= usual_received_bytes_max() + record_bytes {
+            return Ok(());
+        }
+        let long_heads = &self.shard.s3.long_heads;
+        let count_max = self.limits().connections_max / CONNECTIONS_PER_LONG_HEAD;
+        if Rc::strong_count(long_heads) > count_max.max(LONG_HEADS_MIN) {
+            *bytes = Vec::new();
+            return Err(NoHead::NoMemory);
+        }
+        self.long_head = Some(Rc::clone(long_heads));
+        Ok(())
     }
 
     /// Appends received bytes. Returns false at the end of the connection, and `None` on a timeout.
@@ -166,6 +220,9 @@ impl Client {
                 return self.receive_plaintext(tls, bytes).await;
             }
             let Ok(received) = self.link.socket.receive_head().await else { return false };
+            if bytes.capacity() - bytes.len() < received.len() {
+                grow(bytes, received.len());
+            }
             bytes.extend_from_slice(&received);
             !received.is_empty()
         };
@@ -184,14 +241,53 @@ impl Client {
 
     /// Sends all of `parts`. Fails if the connection ends, or if the client accepts nothing for too long.
     pub async fn send(&self, parts: Parts) -> Result<(), SendError> {
-        let bytes = parts.len() as u64;
-        self.pay(bytes);
-        self.shard.s3.sampler.sending(&self.meter, bytes);
-        let sent = self.link.send(&self.shard.reactor, &self.shard.s3.limits, parts).await;
-        if let Err(SendError::TimedOut) = &sent {
+        self.note_sent(parts.len());
+        let socket = &self.link.socket;
+        let send = pin!(async {
+            match self.link.tls.get() {
+                None => socket.send(parts).await.map(drop),
+                Some(tls) => tls.send(socket, parts).await,
+            }
+        });
+        self.link.watch(self.limits(), send).await.inspect_err(|error| self.note_error(error))
+    }
+
+    /// As [`Client::send`], but drops the leases before it waits for the client. Returns the length of the prefix that
+    /// was sent, which includes the head.
+    pub(crate) async fn send_some(&self, parts: Parts) -> Result<usize, SendError> {
+        // Slow clients would otherwise fill the kernel's memory for all sockets.
+        self.limit_unsent();
+        let socket = &self.link.socket;
+        let send = pin!(async {
+            match self.link.tls.get() {
+                None => socket.send_some(parts).await,
+                Some(tls) => tls.send_some(socket, parts).await,
+            }
+        });
+        let sent = self.link.watch(self.limits(), send).await;
+        sent.inspect(|bytes| self.note_sent(*bytes)).inspect_err(|error| self.note_error(error))
+    }
+
+    /// As [`Client::send`], for a response that holds buffers. It may be closed if it stalls while others wait for them.
+    pub(crate) async fn send_relayed(&self, parts: Parts) -> Result<(), SendError> {
+        self.link.is_relaying.set(true);
+        self.send(parts).await
+    }
+
+    #[inline]
+    fn note_sent(&self, bytes: usize) {
+        self.pay(bytes as u64);
+        self.shard.s3.sampler.sending(&self.meter, bytes as u64);
+    }
+
+    fn note_error(&self, error: &SendError) {
+        if let SendError::TimedOut = error {
             self.time_out();
         }
-        sent
+    }
+
+    pub(crate) fn is_sending(&self) -> bool {
+        self.link.is_sending()
     }
 
     /// Fails if the client has accepted nothing of earlier sends for too long. A send in progress has its own time
@@ -241,16 +337,11 @@ impl Client {
         self.send(parts).await
     }
 
-    /// Records which scarce memory the next send will hold.
-    pub(crate) fn keep_ahead(&self, scarce: Scarce) {
-        self.link.keep_ahead(scarce);
-    }
-
     pub fn parts(&self) -> Parts {
         self.shard.reactor.parts()
     }
 
-    async fn pause_heads(&mut self) -> Vec<Received> {
+    async fn pause_heads(&mut self) -> Option<Received> {
         self.link.socket.pause_heads().await
     }
 

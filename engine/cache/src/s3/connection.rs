@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use nilas_net::head::{Method, Parsed, RequestHead, parse_head};
+use nilas_net::head::{BodyLength, Method, Parsed, RequestHead, parse_head};
 use nilas_net::operation::{Kind, classify};
 use nilas_net::{Code, S3Error};
 use nilas_shards::{Listener, Socket};
@@ -12,7 +12,7 @@ use crate::metrics::{Failure, Resource};
 use crate::s3::access::{Admitted, admit_or_translate};
 use crate::s3::audit::{self, Notes};
 use crate::s3::balance::{Assignment, BalancerSeat};
-use crate::s3::client::{Client, HandshakeError, NoHead, is_trusted};
+use crate::s3::client::{self, Client, HandshakeError, NoHead, is_trusted};
 use crate::s3::drain::DrainingListener;
 use crate::s3::request::{Next, Request};
 use crate::s3::{answer, exchange, get, relay};
@@ -24,6 +24,18 @@ const ACCEPT_RETRY: std::time::Duration = std::time::Duration::from_millis(10);
 
 /// How many connections over the limit may be receiving an error at once. Further ones are closed without a response.
 pub const TURNED_AWAY_MAX: usize = 256;
+
+/// The small allocations of a request, such as its decoded path, and the records of a connection in the executor, the ring
+/// and the allocator.
+const SMALL_ALLOCATIONS_BYTES: usize = 1536;
+
+/// The most memory that one connection takes outside the budgets, without TLS.
+pub fn connection_bytes_max() -> u64 {
+    fn task_bytes<F>(_: fn(Counted, Socket) -> F) -> usize {
+        size_of::<F>()
+    }
+    (task_bytes(serve) + client::heap_bytes_max() + SMALL_ALLOCATIONS_BYTES) as u64
+}
 
 /// Accepts connections until the node drains, and serves each in a task of its own.
 pub(crate) async fn accept(shard: Rc<Shard>, listener: Listener) {
@@ -176,32 +188,39 @@ impl Drop for Counted {
     }
 }
 
+const TOO_MANY_LONG_HEADS: &str = "Please reduce your request rate: too many requests have a very long \
+    URL and headers. Shorten them, or raise limits.connections_per_shard_max.";
+
 async fn one_request(shard: &Rc<Shard>, client: &mut Client, decoded_path: &mut Vec<u8>) -> Next {
     let mut bytes = client.take_ahead();
-    let next = loop {
+    let (next, consumed) = loop {
         // Between requests there is nothing to parse.
         match if bytes.is_empty() { Ok(Parsed::Partial) } else { parse_head(&bytes) } {
-            Ok(Parsed::Whole(ref head, consumed)) => {
-                client.put_back(&bytes, consumed);
-                break handle_request(shard, client, head, decoded_path).await;
+            Ok(Parsed::Whole(ref head, mut consumed)) => {
+                if consumed < bytes.len() && head.body() != BodyLength::None {
+                    client.put_back(&bytes, consumed);
+                    consumed = bytes.len();
+                }
+                break (handle_request(shard, client, head, decoded_path).await, consumed);
             }
             Ok(Parsed::Partial) => {}
             Err(error) => {
                 shard.counters.failure(Failure::Malformed);
-                break answer::refuse_unread(shard, client, &error.into()).await;
+                return answer::refuse_unread(shard, client, &error.into()).await;
             }
         }
-        match client.receive_more(&mut bytes).await {
-            Ok(()) => {}
-            Err(NoHead::Slow) => {
-                shard.counters.failure(Failure::ClientTimeout);
-                let error = S3Error::new(Code::RequestTimeout);
-                break answer::refuse_unread(shard, client, &error).await;
+        let (failure, error) = match client.receive_more(&mut bytes).await {
+            Ok(()) => continue,
+            Err(NoHead::Slow) => (Failure::ClientTimeout, S3Error::new(Code::RequestTimeout)),
+            Err(NoHead::NoMemory) => {
+                (Failure::Overloaded, S3Error::because(Code::SlowDown, TOO_MANY_LONG_HEADS))
             }
-            Err(NoHead::Gone | NoHead::Idle) => break Next::Close,
-        }
+            Err(NoHead::Gone | NoHead::Idle) => return Next::Close,
+        };
+        shard.counters.failure(failure);
+        return answer::refuse_unread(shard, client, &error).await;
     };
-    client.recycle(bytes);
+    client.recycle(bytes, consumed);
     next
 }
 

@@ -178,8 +178,13 @@ async fn serve_found(
     match verdict(shard, request, mapping) {
         Verdict::Proceed => {}
         Verdict::Relay => return Served::Relay,
-        Verdict::NotModified => return head::not_modified(shard, client, request, mapping).await,
+        // These responses have no use for the leases, and may wait for the client.
+        Verdict::NotModified => {
+            found.leases.clear();
+            return head::not_modified(shard, client, request, mapping).await;
+        }
         Verdict::PreconditionFailed(condition) => {
+            found.leases.clear();
             let error = S3Error::new(Code::PreconditionFailed).with("Condition", condition);
             return fail(shard, client, request, &error).await;
         }
@@ -194,13 +199,15 @@ async fn serve_found(
     if !want.body {
         return head::alone(shard, client, request, (mapping, signer), shape).await;
     }
-    if let Some(served) = at_once::send(shard, client, request, (found, signer), shape).await {
-        return served;
-    }
+    let is_from_disk = match at_once::send(shard, client, request, (found, signer), shape).await {
+        Ok(served) => return served,
+        Err(needs_stream) => needs_stream.is_from_disk,
+    };
     let bytes = shape.bytes(found.mapping.length);
     client.set_open_ended(matches!(want.range, RangeForm::Single(SingleRange::From { .. })));
-    let served =
-        Stream::new(shard, client, found, signer, bytes).send(client, request, shape).await;
+    let served = Stream::new(shard, client, found, signer, bytes, is_from_disk)
+        .send(client, request, shape)
+        .await;
     client.set_open_ended(false);
     served
 }

@@ -34,7 +34,7 @@ use crate::mutation::Mutation;
 use crate::object::epoch::Moment;
 use crate::object::mapping::Part;
 use crate::s3::answer;
-use crate::s3::buffers::{self, BODY_WINDOW_BYTES, Reserved};
+use crate::s3::buffers::{self, BODY_WINDOW_BYTES, NoBuffers, OfShare, Reserved};
 use crate::s3::client::Client;
 use crate::s3::client::body::BodyError;
 use crate::s3::put::{self, Capture, Upload, UploadError};
@@ -45,7 +45,7 @@ use pass::pass_on_then;
 
 /// Forwards a request to the origin, and the response to the client.
 pub(crate) async fn relay(shard: &Rc<Shard>, client: &mut Client, request: &Request<'_>) -> Next {
-    let (body, mut upload) = match put::prepare(request) {
+    let (body, upload) = match put::prepare(request) {
         Ok(prepared) => prepared,
         Err(error) => return answer::fail(shard, client, request, &error, Next::Linger).await,
     };
@@ -57,7 +57,42 @@ pub(crate) async fn relay(shard: &Rc<Shard>, client: &mut Client, request: &Requ
         let error = S3Error::new(Code::SlowDown);
         return answer::fail(shard, client, request, &error, request.next(shard)).await;
     }
-    let admitted = match admit(shard, client, request, &mut upload).await {
+    match wait_for_memory(shard, request, upload.as_ref()).await {
+        // Boxed, because every connection's task contains this future. The box is part of the reserved memory.
+        Ok(memory) => Box::pin(relay_with(shard, client, request, (body, upload), memory)).await,
+        Err(error) => refused(shard, client, request, error.into()).await,
+    }
+}
+
+/// What a request reserves before any of its body is read.
+enum FirstMemory {
+    /// For the fields before a form's file. The form's sender is unknown until they have been read.
+    Unproved(OfShare),
+    /// For the request and response bodies.
+    Whole(Reserved),
+}
+
+async fn wait_for_memory(
+    shard: &Rc<Shard>,
+    request: &Request<'_>,
+    upload: Option<&Upload>,
+) -> Result<FirstMemory, NoBuffers> {
+    if request.sender.is_form {
+        let unproved = buffers::reserve_unproved(shard, form::UNPROVED_BYTES).await;
+        return unproved.map(FirstMemory::Unproved);
+    }
+    let bytes = body_bytes(request) + touched::memory_bytes(request, upload);
+    buffers::reserve(shard, bytes).await.map(FirstMemory::Whole)
+}
+
+async fn relay_with(
+    shard: &Rc<Shard>,
+    client: &mut Client,
+    request: &Request<'_>,
+    (body, mut upload): put::Prepared,
+    memory: FirstMemory,
+) -> Next {
+    let admitted = match admit(shard, client, request, &mut upload, memory).await {
         Ok(admitted) => admitted,
         Err(error) => return refused(shard, client, request, error).await,
     };
@@ -115,25 +150,26 @@ struct Admitted<'a> {
     memory: Reserved,
 }
 
-/// Reserves memory for the bodies, and reads as much of the request body as must be known before it is relayed.
+/// Reads as much of the request body as must be known before it is relayed.
 async fn admit<'a>(
     shard: &Rc<Shard>,
     client: &mut Client,
     request: &Request<'a>,
     upload: &mut Option<Upload>,
+    memory: FirstMemory,
 ) -> Result<Admitted<'a>, UploadError> {
-    if request.sender.is_form {
-        // A form's sender is unknown until the fields before its file have been read.
-        let unproved = buffers::reserve_unproved(shard, form::UNPROVED_BYTES).await?;
-        let (touched, rewrite) = form::admit(shard, client, request, upload).await?;
-        let memory = buffers::reserve(shard, body_bytes(request)).await?;
-        drop(unproved);
-        return Ok(Admitted { touched, rewrite, memory });
+    match memory {
+        FirstMemory::Unproved(unproved) => {
+            let (touched, rewrite) = form::admit(shard, client, request, upload).await?;
+            let memory = buffers::reserve(shard, body_bytes(request)).await?;
+            drop(unproved);
+            Ok(Admitted { touched, rewrite, memory })
+        }
+        FirstMemory::Whole(memory) => {
+            let touched = touched::touched(shard, client, request, upload).await?;
+            Ok(Admitted { touched, rewrite: None, memory })
+        }
     }
-    let bytes = body_bytes(request) + touched::memory_bytes(request, upload.as_ref());
-    let memory = buffers::reserve(shard, bytes).await?;
-    let touched = touched::touched(shard, client, request, upload).await?;
-    Ok(Admitted { touched, rewrite: None, memory })
 }
 
 /// Whether a read would have to queue for buffers, and the origin would then probably throttle it.
@@ -143,7 +179,7 @@ fn would_wait_in_vain(shard: &Shard, request: &Request<'_>) -> bool {
         && request.name().is_some_and(|it| shard.origin.of(it.bucket).is_heavily_throttled(it))
 }
 
-/// The memory for the request and response bodies, which use it one after the other.
+/// The memory for the relay's state, and for the request and response bodies, which use it one after the other.
 fn body_bytes(request: &Request<'_>) -> u64 {
     let up = match request.head.body() {
         BodyLength::None => 0,
@@ -153,10 +189,18 @@ fn body_bytes(request: &Request<'_>) -> u64 {
     let down = match (request.head.method(), request.target.key) {
         (Method::Get, Some(_)) => BODY_WINDOW_BYTES,
         (Method::Get | Method::Post, _) => LISTING_BYTES,
-        _ => SMALL_RESPONSE_BYTES,
+        _ => SMALL_RESPONSE_BYTES + state_bytes(),
     };
     let copies = if request.sender.is_form { form::COPIES } else { 1 };
-    (copies * up).max(down).min(copies * BODY_WINDOW_BYTES)
+    (copies * up + state_bytes()).max(down).min(copies * BODY_WINDOW_BYTES)
+}
+
+/// The size of the box in which a request is relayed.
+fn state_bytes() -> u64 {
+    fn future_bytes<A, B, C, D, E, F>(_: impl FnOnce(A, B, C, D, E) -> F) -> u64 {
+        size_of::<F>() as u64
+    }
+    future_bytes(relay_with)
 }
 
 /// The memory reserved for a response that lists a thousand keys.

@@ -34,6 +34,10 @@ pub struct S3State {
     pub connections: Cell<usize>,
     /// The open connections.
     pub(crate) links: RefCell<Links>,
+    /// Cloned by each connection whose receive buffer is larger than usual.
+    pub(super) long_heads: Rc<()>,
+    /// Whether the task that closes stalled sends is running.
+    pub(super) seeks_relief: Cell<bool>,
     /// The shard's TLS state, if the listener uses TLS.
     pub(crate) tls: Option<Rc<ShardTls>>,
     /// The limits on connections; a reload replaces them.
@@ -62,6 +66,8 @@ impl S3State {
             requests_begun: Cell::new(0),
             connections: Cell::new(0),
             links: RefCell::default(),
+            long_heads: Rc::default(),
+            seeks_relief: Cell::new(false),
             tls,
             limits: Cell::new(limits),
             drain: Drain::default(),

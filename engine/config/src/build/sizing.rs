@@ -27,7 +27,7 @@ const UNUSED_DIVISOR: u64 = 10;
 // These round up what the memory check at startup counts, so that a grown default does not fail it.
 const NODE_OVERHEAD_BYTES: u64 = 768 * MIB;
 const SHARD_OVERHEAD_BYTES: u64 = 48 * MIB;
-const CONNECTION_BYTES: u64 = 20 * KIB;
+const CONNECTION_BYTES: u64 = 28 * KIB;
 const TLS_CONNECTION_BYTES: u64 = 104 * KIB;
 const CLIENT_CHAIN_BYTES: u64 = 68 * KIB;
 const WAL_STREAM_BYTES: u64 = 192 * MIB;

@@ -5,23 +5,22 @@
 use std::path::Path;
 
 use nilas_base::MIB;
+use nilas_cache::s3::connection::connection_bytes_max;
 use nilas_config::{CacheConfig, LimitsConfig, size_text};
 use nilas_service::memory::{group_limit_bytes, meminfo_bytes, usable_bytes};
-use nilas_shards::Finding;
+use nilas_shards::{Finding, RECEIVE_BACKLOG_BYTES_MAX};
 
 use super::{fatal, warning};
 
 /// What the process needs beside the budgets: code, stacks, control runtime, origin connections,
 /// and what the allocator keeps. Measured by `engine/server/tests/ceilings/memory.rs`.
 const PROCESS_OVERHEAD_BYTES: u64 = 48 * MIB;
-/// What a shard needs beside its share of the budgets: its ring's buffers and its pools.
-const SHARD_OVERHEAD_BYTES: u64 = 8 * MIB;
+/// What a shard needs beside its share of the budgets: its ring's buffers, its pools, and pipelined requests.
+const SHARD_OVERHEAD_BYTES: u64 = 8 * MIB + RECEIVE_BACKLOG_BYTES_MAX as u64;
 /// Threads of the control runtime on a small machine, which the process's overhead includes.
 const CONTROL_THREADS_MIN: u16 = 2;
 /// What each further one needs: its stack, and what its allocator arena keeps.
 const CONTROL_THREAD_BYTES: u64 = 6 * MIB;
-/// What a connection needs: its task, and a head that has not ended.
-const CONNECTION_OVERHEAD_BYTES: u64 = 20 << 10;
 
 /// Threads of the control runtime: one for every two shards, which follow the cores. Uploads and reads from Azure
 /// and GCS spend almost half of their CPU time there.
@@ -56,7 +55,7 @@ fn needed_bytes(cache: &CacheConfig, limits: &LimitsConfig, shard_count: u16) ->
     let budgets =
         [cache.data_bytes, cache.metadata_bytes, cache.mapping_bytes, limits.buffer_bytes];
     let connections = limits.connections_per_shard_max as u64;
-    let shard_bytes = SHARD_OVERHEAD_BYTES + connections * CONNECTION_OVERHEAD_BYTES;
+    let shard_bytes = SHARD_OVERHEAD_BYTES + connections * connection_bytes_max();
     let threads = u64::from(control_threads(shard_count) - CONTROL_THREADS_MIN);
     let overhead = PROCESS_OVERHEAD_BYTES
         + threads * CONTROL_THREAD_BYTES
@@ -134,6 +133,12 @@ mod tests {
             std::fs::write(path, text).expect("it can be written");
         }
         Memory::of(root.path())
+    }
+
+    /// The manual and the defaults that grow with the machine both assume this figure.
+    #[test]
+    fn a_connection_takes_at_most_28_kib() {
+        assert!(connection_bytes_max() <= 28 << 10, "{}", connection_bytes_max());
     }
 
     #[test]

@@ -70,6 +70,12 @@ impl SimulatedClient {
         self.answer().await
     }
 
+    /// Sends a GET without reading its response.
+    pub(crate) async fn start_get(&mut self, path: &str, headers: &[(&str, &str)]) {
+        let head = self.head("GET", path, headers, 0);
+        self.send(head.as_bytes()).await;
+    }
+
     fn head(
         &self,
         method: &str,
@@ -82,11 +88,12 @@ impl SimulatedClient {
             SigningIdentity { access_key, secret, session_token: None, region: "us-east-1" };
         let plain: Vec<(&str, &[u8])> =
             headers.iter().map(|(name, value)| (*name, value.as_bytes())).collect();
+        let (path_raw, query_raw) = path.split_once('?').unwrap_or((path, ""));
         let request = ToSign {
             method,
             host: &self.host,
-            path_raw: path,
-            query_raw: "",
+            path_raw,
+            query_raw,
             headers: &plain,
             payload: PayloadHash::Unsigned,
         };
@@ -103,7 +110,7 @@ impl SimulatedClient {
         head
     }
 
-    async fn answer(&mut self) -> Answer {
+    pub(crate) async fn answer(&mut self) -> Answer {
         let end = loop {
             if let Some(at) = self.ahead.windows(4).position(|bytes| bytes == b"\r\n\r\n") {
                 break at + 4;
@@ -118,7 +125,8 @@ impl SimulatedClient {
         while self.ahead.len() < length {
             self.receive().await;
         }
-        let body = Bytes::from_iter(self.ahead.drain(..length));
+        let body = Bytes::copy_from_slice(&self.ahead[..length]);
+        self.ahead.drain(..length);
         Answer { status: status.expect("a status"), body }
     }
 

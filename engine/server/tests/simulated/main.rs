@@ -5,6 +5,7 @@ mod client;
 #[path = "../../../../tools/sim/src/front.rs"]
 mod front;
 mod origin;
+mod slow_clients;
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -71,6 +72,31 @@ fn a_first_byte_timeout_of_minutes_is_honoured() {
         connect(&reactor, false).await.request("GET", &path(0), &[], b"").await
     });
     assert_eq!((response.status, &response.body[..]), (200, &b"late"[..]));
+}
+
+#[test]
+fn only_a_share_of_the_connections_may_hold_a_long_head() {
+    let world = SimulatedWorld::new(1);
+    let (origin, plan) = origin_and_plan(&world, 4, &["--limits.connections_per_shard_max", "100"]);
+    origin.write(&path(0), Bytes::from_static(b"late"));
+    origin.delay_min.set(Duration::from_secs(1));
+    let statuses = on_node(&world, &plan, |reactor| async move {
+        let (long, mut statuses) = (format!("{}?x-id={}", path(0), "a".repeat(7000)), Vec::new());
+        for count in [80, 1] {
+            let mut clients = Vec::new();
+            for _ in 0..count {
+                let mut client = connect(&reactor, false).await;
+                client.start_get(&long, &[("X-Padding", &"a".repeat(7000))]).await;
+                clients.push(client);
+            }
+            for mut client in clients {
+                statuses.push(client.answer().await.status);
+            }
+        }
+        statuses
+    });
+    let count = |status| statuses.iter().filter(|it| **it == status).count();
+    assert_eq!((count(200), count(503), statuses[80]), (2 * 32 + 1, 16, 200), "{statuses:?}");
 }
 
 fn tls_file(name: &str) -> PathBuf {

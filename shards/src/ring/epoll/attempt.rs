@@ -21,7 +21,7 @@ const ROUNDS_MAX: usize = 16;
 pub(super) enum Attempt {
     Accept { listener: EndpointKey, transport: Transport },
     Connect { stream: TcpStream },
-    Heads { socket: EndpointKey },
+    Heads { socket: EndpointKey, repeats: bool },
     Receive { socket: EndpointKey, buffer: Buffer },
     ReceiveVectored { socket: EndpointKey, buffers: Vec<Buffer> },
     Send { socket: EndpointKey, parts: Parts, sent_bytes: usize },
@@ -42,7 +42,7 @@ impl Attempt {
         match self {
             Attempt::Accept { listener, .. } => (*listener, false),
             Attempt::Connect { stream } => (EndpointKey(stream.as_raw_fd()), true),
-            Attempt::Heads { socket }
+            Attempt::Heads { socket, .. }
             | Attempt::Receive { socket, .. }
             | Attempt::ReceiveVectored { socket, .. } => (*socket, false),
             Attempt::Send { socket, .. } => (*socket, true),
@@ -71,7 +71,9 @@ impl Attempt {
     ) -> Attempted {
         match self {
             Attempt::Accept { listener, transport } => accept(listener, transport, give),
-            Attempt::Heads { socket } => receive_heads(socket, heads, hung_up, give),
+            Attempt::Heads { socket, repeats } => {
+                receive_heads(socket, repeats, heads, hung_up, give)
+            }
             Attempt::Connect { stream } => {
                 let connected = stream.take_error().and_then(|error| error.map_or(Ok(()), Err));
                 give(Outcome::Connected(connected.map(|()| Endpoint::stream(stream))), false);
@@ -128,6 +130,7 @@ fn accept(
 
 fn receive_heads(
     socket: EndpointKey,
+    repeats: bool,
     heads: &Rc<BufferPool>,
     hung_up: bool,
     mut give: impl FnMut(Outcome, bool),
@@ -145,13 +148,16 @@ fn receive_heads(
             }
             Ok(count) => {
                 buffer.truncate(count);
-                give(Outcome::Head(Ok(Received::new(buffer))), true);
+                give(Outcome::Head(Ok(Received::new(buffer))), repeats);
+                if !repeats {
+                    return Attempted::Ended;
+                }
                 if count < room && !hung_up {
-                    return Attempted::Blocked(Attempt::Heads { socket });
+                    return Attempted::Blocked(Attempt::Heads { socket, repeats });
                 }
             }
             Err(error) if is_blocked(&error) => {
-                return Attempted::Blocked(Attempt::Heads { socket });
+                return Attempted::Blocked(Attempt::Heads { socket, repeats });
             }
             Err(error) => {
                 give(Outcome::Head(Err(error)), false);
@@ -159,7 +165,7 @@ fn receive_heads(
             }
         }
     }
-    Attempted::HasMore(Attempt::Heads { socket })
+    Attempted::HasMore(Attempt::Heads { socket, repeats })
 }
 
 fn send(
@@ -172,6 +178,7 @@ fn send(
     let result = loop {
         match retried(|| socket::send(socket.0, parts.message(sent_bytes))) {
             Ok(count) => sent_bytes += count,
+            Err(error) if is_blocked(&error) && !parts.waits() => break Ok(sent_bytes),
             Err(error) if is_blocked(&error) => {
                 return Attempted::Blocked(Attempt::Send { socket, parts, sent_bytes });
             }

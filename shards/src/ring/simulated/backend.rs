@@ -94,7 +94,9 @@ impl Ring for SimulatedRing {
         match operation {
             Operation::Accept { listener, .. } => network.accept(token, listener),
             Operation::Connect { address } => network.connect(self.number, token, address),
-            Operation::ReceiveHeads { socket } => network.read(socket, Reader::Heads(token)),
+            Operation::ReceiveHeads { socket, repeats } => {
+                network.read(socket, Reader::Heads { token, repeats });
+            }
             Operation::Receive { socket, buffer } => {
                 network.read(socket, Reader::Once(token, buffer));
             }
@@ -189,6 +191,11 @@ impl SimulatedEndpoint {
 
     pub(crate) fn delivery(&self) -> Option<Delivery> {
         self.network.upgrade()?.borrow_mut().delivery(self.key)
+    }
+
+    /// A simulated socket has no buffer of its own, so it takes what the peer's window does.
+    pub(crate) fn send_room_bytes(&self) -> usize {
+        self.delivery().map_or(0, |delivery| delivery.window_bytes as usize)
     }
 
     pub(crate) fn reset_on_close(&self) {

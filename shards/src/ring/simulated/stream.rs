@@ -40,7 +40,7 @@ pub(super) struct Stream {
 }
 
 pub(super) enum Reader {
-    Heads(Token),
+    Heads { token: Token, repeats: bool },
     Once(Token, Buffer),
     Vectored(Token, Vec<Buffer>),
 }
@@ -87,10 +87,11 @@ impl Stream {
             return None;
         }
         match self.reader.take()? {
-            Reader::Heads(token) => {
-                let (outcome, more) = self.read_head(heads);
+            Reader::Heads { token, repeats } => {
+                let (outcome, is_open) = self.read_head(heads);
+                let more = repeats && is_open;
                 if more {
-                    self.reader = Some(Reader::Heads(token));
+                    self.reader = Some(Reader::Heads { token, repeats });
                 }
                 Some((token, outcome, more))
             }
@@ -144,14 +145,16 @@ impl Stream {
     pub(super) fn cancel(&mut self, token: Token) -> Option<Outcome> {
         let cancelled = || io::Error::from_raw_os_error(libc::ECANCELED);
         let reads = match &self.reader {
-            Some(Reader::Heads(known) | Reader::Once(known, _) | Reader::Vectored(known, _)) => {
-                *known == token
-            }
+            Some(
+                Reader::Heads { token: known, .. }
+                | Reader::Once(known, _)
+                | Reader::Vectored(known, _),
+            ) => *known == token,
             None => false,
         };
         if reads {
             return self.reader.take().map(|reader| match reader {
-                Reader::Heads(_) => Outcome::Head(Err(cancelled())),
+                Reader::Heads { .. } => Outcome::Head(Err(cancelled())),
                 Reader::Once(_, buffer) => Outcome::Received(Err(cancelled()), buffer),
                 Reader::Vectored(_, buffers) => Outcome::Read(Err(cancelled()), buffers),
             });
@@ -164,19 +167,16 @@ impl Stream {
 impl Writer {
     /// The next bytes to send, at most `bytes_max`.
     pub(super) fn take(&mut self, bytes_max: usize) -> Vec<u8> {
-        let mut skipped = self.sent_bytes;
         let mut bytes = Vec::new();
-        for slice in self.parts.slices() {
-            let rest = &slice[skipped.min(slice.len())..];
-            skipped -= slice.len() - rest.len();
-            bytes.extend_from_slice(&rest[..rest.len().min(bytes_max - bytes.len())]);
+        for slice in self.parts.slices_from(self.sent_bytes) {
+            bytes.extend_from_slice(&slice[..slice.len().min(bytes_max - bytes.len())]);
         }
         self.sent_bytes += bytes.len();
         bytes
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.sent_bytes == self.parts.len()
+        self.sent_bytes == self.parts.len() || !self.parts.waits()
     }
 }
 

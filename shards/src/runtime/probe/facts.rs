@@ -74,7 +74,7 @@ fn receive_a_byte(ring: &mut KernelRing) -> io::Result<()> {
     near.write_all(b"?")?;
     let socket = EndpointKey(far.as_raw_fd());
     let token = Token { index: 0, generation: 0 };
-    ring.start(token, Operation::ReceiveHeads { socket });
+    ring.start(token, Operation::ReceiveHeads { socket, repeats: true });
     let mut completions = Vec::new();
     ring.turn(RingWait::UpTo(Some(RECEIVE_WAIT)), &mut completions)?;
     match completions.pop().map(|completion| completion.outcome) {

@@ -184,9 +184,11 @@ impl Reactor {
             }
             Delivery::Socket(core, Outcome::Head(result)) => {
                 let scarce = self.0.ring.borrow().head_buffers_are_scarce();
-                let result =
-                    result.map(|it| if scarce { it.detach(self.head_buffer()) } else { it });
+                let result = result.map(|it| if scarce { self.copy_to_backlog(it) } else { it });
                 let (reaction, waker) = core.heads.deliver(result, more);
+                if scarce {
+                    self.limit_backlog();
+                }
                 if reaction == Reaction::Starved {
                     self.0.starved.borrow_mut().push_back(Rc::downgrade(&core));
                 }

@@ -21,6 +21,7 @@ use crate::sys::uring::HEADS_GROUP;
 /// The kernel's limit on one read or receive, rounded down to a page.
 const BYTES_MAX: usize = 0x7FFF_F000;
 pub(super) const SEND_FLAGS: u32 = (libc::MSG_WAITALL | libc::MSG_NOSIGNAL) as u32;
+const SEND_AT_ONCE_FLAGS: u32 = (libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL) as u32;
 
 /// An entry, and what it points at.
 pub(super) struct Begun {
@@ -36,9 +37,8 @@ pub(super) fn begin(operation: Operation, splicer: &mut Splicer) -> Result<Begun
             Begun { held: Held::Accept(transport), entry: accept(Fd(listener.0), transport) }
         }
         Operation::Connect { address } => return connect(address).map_err(Outcome::Connected),
-        Operation::ReceiveHeads { socket } => {
-            let entry = opcode::RecvMulti::new(Fd(socket.0), HEADS_GROUP).build();
-            Begun { held: Held::Heads, entry }
+        Operation::ReceiveHeads { socket, repeats } => {
+            Begun { held: Held::Heads, entry: receive_heads(Fd(socket.0), repeats) }
         }
         Operation::Receive { socket, mut buffer } => {
             let (pointer, length) = room(&mut buffer);
@@ -113,10 +113,28 @@ fn accept(listener: Fd, transport: Transport) -> squeue::Entry {
     }
 }
 
+fn receive_heads(socket: Fd, repeats: bool) -> squeue::Entry {
+    if repeats {
+        return opcode::RecvMulti::new(socket, HEADS_GROUP).build();
+    }
+    // A length of zero stands for that of the buffer which the kernel selects.
+    let receive = opcode::Recv::new(socket, std::ptr::null_mut(), 0).buf_group(HEADS_GROUP);
+    receive.build().flags(squeue::Flags::BUFFER_SELECT)
+}
+
 /// The entry that sends all but the first `sent_bytes`.
 pub(super) fn send(socket: EndpointKey, parts: &mut Parts, sent_bytes: usize) -> squeue::Entry {
-    let header = parts.message(sent_bytes).header();
-    opcode::SendMsg::new(Fd(socket.0), header).flags(SEND_FLAGS).build()
+    let flags = if parts.waits() { SEND_FLAGS } else { SEND_AT_ONCE_FLAGS };
+    let message = parts.message(sent_bytes);
+    match message.slices() {
+        // This saves the kernel from copying and checking a message header and its vector.
+        [only] => {
+            let length = only.iov_len.min(BYTES_MAX) as u32;
+            let send = opcode::Send::new(Fd(socket.0), only.iov_base.cast(), length);
+            send.flags(flags as i32).build()
+        }
+        _ => opcode::SendMsg::new(Fd(socket.0), message.header()).flags(flags).build(),
+    }
 }
 
 fn connect(address: std::net::SocketAddr) -> Result<Begun, std::io::Result<Endpoint>> {

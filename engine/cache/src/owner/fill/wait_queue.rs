@@ -1,6 +1,6 @@
 //! Reads that wait for memory, in one FIFO queue for each store and resource. A connection has at most one queued read,
 //! and its next read joins at the back, so connections take turns. Released memory wakes the shard, which then serves
-//! the queues; nothing here polls.
+//! the queues. Only the time limit is polled.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -13,11 +13,13 @@ use nilas_shards::store::ReadKind;
 use super::{Turn, attempt};
 use crate::call::{Call, ReadAnswer};
 use crate::object::mapping::StoreClass;
-use crate::owner::stall;
+use crate::s3::buffers::MEMORY_WAIT_MAX;
 use crate::shard::Shard;
 
 /// The size limit of a small response, whose reads may use the reserved share of the leases.
 pub(crate) const SMALL_ANSWER_BYTES_MAX: u64 = 64 << 10;
+
+const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The resource that a read waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +45,8 @@ pub(crate) struct Waiting {
 pub(crate) struct WaitQueues {
     lines: [[VecDeque<Waiting>; LACKS.len()]; CLASSES.len()],
     waiting: usize,
+    /// Whether the task that refuses overdue reads is running.
+    is_watched: bool,
 }
 
 impl WaitQueues {
@@ -54,12 +58,6 @@ impl WaitQueues {
     /// Whether any read waits for this resource.
     pub(crate) fn has(&self, class: StoreClass, lack: Lack) -> bool {
         self.waiting > 0 && !self.lines[index_of_class(class)][index_of(lack)].is_empty()
-    }
-
-    /// Whether any read waits for leases on this store.
-    pub(crate) fn wants_leases(&self, class: StoreClass) -> bool {
-        let kinds = [ReadKind::Small, ReadKind::Large];
-        kinds.into_iter().any(|kind| self.has(class, Lack::Leases(kind)))
     }
 
     fn line(&mut self, class: StoreClass, lack: Lack) -> &mut VecDeque<Waiting> {
@@ -88,14 +86,23 @@ fn index_of_class(class: StoreClass) -> usize {
     }
 }
 
-/// Appends a read to a queue, and starts the check for stalled sends.
+/// Appends a read to a queue, for at most [`MEMORY_WAIT_MAX`].
 pub(crate) fn join(shard: &Rc<Shard>, class: StoreClass, lack: Lack, delivered: Delivered<Call>) {
     let since = shard.reactor.clock().now();
     let mut lines = shard.owner.lines.borrow_mut();
     lines.line(class, lack).push_back(Waiting { since, delivered });
     lines.waiting += 1;
-    drop(lines);
-    stall::begin(shard);
+    if !std::mem::replace(&mut lines.is_watched, true) {
+        shard.spawn(watch(Rc::clone(shard)));
+    }
+}
+
+async fn watch(shard: Rc<Shard>) {
+    while shard.owner.lines.borrow().waiting > 0 {
+        shard.reactor.sleep(OVERDUE_CHECK_INTERVAL).await;
+        refuse_overdue(&shard, MEMORY_WAIT_MAX);
+    }
+    shard.owner.lines.borrow_mut().is_watched = false;
 }
 
 /// Serves queued reads with the memory that has been released. Returns whether any read left the queues.
@@ -156,7 +163,7 @@ fn may_lease(shard: &Shard, class: StoreClass, kind: ReadKind) -> bool {
 }
 
 /// Replies `Busy` to the reads that have waited for `longest` or more.
-pub(crate) fn refuse_overdue(shard: &Rc<Shard>, longest: Duration) {
+fn refuse_overdue(shard: &Rc<Shard>, longest: Duration) {
     let now = shard.reactor.clock().now();
     for (class, lack) in CLASSES.into_iter().flat_map(|class| LACKS.map(|lack| (class, lack))) {
         loop {

@@ -1,8 +1,6 @@
 //! Reads a request body that is framed by `Content-Length` or by HTTP chunks. It is received in bounded pieces, and
 //! only on demand, so an upload's memory does not grow with its size.
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 use nilas_net::chunked::{ChunkedDecoder, ChunkedError, Step};
 use nilas_net::head::{BodyLength, RequestHead};
@@ -17,9 +15,6 @@ pub(crate) const PIECE_BYTES_MAX: usize = 128 << 10;
 #[derive(Debug)]
 pub(crate) struct Body {
     framing: Framing,
-    /// Pieces that arrived with the head, in order.
-    arrived: VecDeque<Bytes>,
-    is_paused: bool,
     awaits_continue: bool,
 }
 
@@ -53,12 +48,7 @@ impl Body {
             BodyLength::Bytes(remaining_bytes) => Framing::Length { remaining_bytes },
             BodyLength::Chunked => Framing::Chunked(Box::new(ChunkedDecoder::new())),
         };
-        Body {
-            framing,
-            arrived: VecDeque::new(),
-            is_paused: false,
-            awaits_continue: head.expect_continue(),
-        }
+        Body { framing, awaits_continue: head.expect_continue() }
     }
 
     /// Whether the whole body has been read.
@@ -96,15 +86,8 @@ impl Body {
         if !client.ahead.is_empty() {
             return Ok(Bytes::from(std::mem::take(&mut client.ahead)));
         }
-        if !self.is_paused {
-            self.is_paused = true;
-            for received in client.pause_heads().await {
-                let piece = client.plaintext_of(Bytes::copy_from_slice(&received));
-                self.arrived.push_back(piece.ok_or(BodyError::Gone)?);
-            }
-        }
-        if let Some(piece) = self.arrived.pop_front() {
-            return Ok(piece);
+        if let Some(received) = client.pause_heads().await {
+            return client.plaintext_of(Bytes::copy_from_slice(&received)).ok_or(BodyError::Gone);
         }
         let room = match &self.framing {
             Framing::Length { remaining_bytes } => (*remaining_bytes).min(PIECE_BYTES_MAX as u64),
@@ -135,7 +118,7 @@ impl Body {
                 let own = (*remaining_bytes).min(piece.len() as u64);
                 *remaining_bytes -= own;
                 let body = piece.split_to(own as usize);
-                self.return_rest(client, piece);
+                client.ahead.extend_from_slice(&piece);
                 Ok(body)
             }
             Framing::Chunked(decoder) => {
@@ -144,18 +127,8 @@ impl Body {
                 while let Step::Data(data) = decoder.step(&mut input)? {
                     body.extend_from_slice(data);
                 }
-                let rest = piece.slice_ref(input);
-                self.return_rest(client, rest);
+                client.ahead.extend_from_slice(input);
                 Ok(Bytes::from(body))
-            }
-        }
-    }
-
-    fn return_rest(&mut self, client: &mut Client, rest: Bytes) {
-        client.ahead.extend_from_slice(&rest);
-        if self.is_ended() {
-            for piece in self.arrived.drain(..) {
-                client.ahead.extend_from_slice(&piece);
             }
         }
     }

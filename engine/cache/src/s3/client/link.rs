@@ -1,21 +1,20 @@
-//! The state of a connection that its shard can inspect: whether it is idle, which scarce memory its send holds, and
-//! how long that send has been stalled. `owner::stall` uses this to close the longest-stalled connection.
+//! The state of a connection that its shard can inspect: whether it is idle, and how long its send has been stalled.
+//! `s3::stall` uses this to close the longest-stalled relayed response.
 
 use std::cell::{Cell, OnceCell};
 use std::future::poll_fn;
 use std::io;
 use std::net::Shutdown;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
 use nilas_base::Monotonic;
 use nilas_service::settings::ClientLimits;
-use nilas_shards::{Alarm, Parts, Reactor, Socket};
+use nilas_shards::{Alarm, Socket};
 
 use super::tls::TlsLayer;
-use crate::call::Scarce;
 use crate::metrics::Failure;
 use crate::s3::balance::Balancer;
 
@@ -35,10 +34,8 @@ pub struct Link {
     pub(super) is_open_ended: Cell<bool>,
     /// Whether the connection will end with a reset.
     pub(super) is_reset: Cell<bool>,
-    /// The scarce memory that the current send holds.
-    sending: Cell<Option<Scarce>>,
-    /// The scarce memory that is already held for the next send.
-    ahead: Cell<Option<Scarce>>,
+    /// Whether the current send is part of a relayed response, which holds buffers.
+    pub(super) is_relaying: Cell<bool>,
     /// The last observed progress of the current send.
     progress: Cell<Option<Progress>>,
     is_cut: Cell<bool>,
@@ -84,8 +81,7 @@ impl Link {
             is_idle: Cell::new(true),
             is_open_ended: Cell::new(false),
             is_reset: Cell::new(false),
-            sending: Cell::default(),
-            ahead: Cell::default(),
+            is_relaying: Cell::new(false),
             progress: Cell::default(),
             is_cut: Cell::default(),
         }
@@ -116,39 +112,31 @@ impl Link {
         self.is_reset.set(self.socket.disconnect().is_ok() || self.is_reset.get());
     }
 
-    /// Records which scarce memory the next send will hold.
-    pub(crate) fn keep_ahead(&self, scarce: Scarce) {
-        self.ahead.set(Some(scarce));
-    }
-
-    /// Sends `parts`, and times out only if the client stops making progress.
-    pub(super) async fn send(
+    /// Waits for a send, and times out only if the client stops making progress.
+    pub(super) fn watch<T>(
         &self,
-        reactor: &Reactor,
-        limits: &Cell<ClientLimits>,
-        parts: Parts,
-    ) -> Result<(), SendError> {
-        let ClientLimits { send_idle_timeout, send_stall_max, .. } = limits.get();
+        limits: ClientLimits,
+        mut send: Pin<&mut impl Future<Output = io::Result<T>>>,
+    ) -> impl Future<Output = Result<T, SendError>> {
+        let ClientLimits { send_idle_timeout, send_stall_max, .. } = limits;
         let check_interval = send_idle_timeout.min(send_stall_max) / CHECKS_PER_LIMIT;
-        let _sending = Sending::begin(self, reactor.turn_time());
-        let mut sent = pin!(async {
-            match self.tls.get() {
-                None => self.socket.send(parts).await.map(drop),
-                Some(tls) => tls.send(&self.socket, parts).await,
+        let reactor = self.socket.reactor();
+        let sending = Sending::begin(self, reactor.turn_time());
+        let mut next_check = reactor.turn_time().after(check_interval);
+        poll_fn(move |context| {
+            let link = sending.link();
+            if let Poll::Ready(sent) = send.as_mut().poll(context) {
+                let error = |_| if link.is_cut.get() { SendError::Cut } else { SendError::Gone };
+                return Poll::Ready(sent.map_err(error));
             }
-        });
-        loop {
-            let next_check = reactor.turn_time().after(check_interval);
-            match until(&self.send_alarm, next_check, sent.as_mut()).await {
-                Some(Ok(())) => return Ok(()),
-                Some(Err(_)) if self.is_cut.get() => return Err(SendError::Cut),
-                Some(Err(_)) => return Err(SendError::Gone),
-                None if self.stalled_for(reactor.clock().now()) >= send_idle_timeout => {
-                    return Err(SendError::TimedOut);
+            while link.send_alarm.poll_until(next_check, context).is_ready() {
+                if link.stalled_for(reactor.clock().now()) >= send_idle_timeout {
+                    return Poll::Ready(Err(SendError::TimedOut));
                 }
-                None => {}
+                next_check = reactor.turn_time().after(check_interval);
             }
-        }
+            Poll::Pending
+        })
     }
 
     /// How long the current send has made no progress; zero if there is none.
@@ -170,13 +158,8 @@ impl Link {
         now.since(seen.at)
     }
 
-    fn keeps(&self, scarce: Scarce) -> bool {
-        self.sending.get() == Some(scarce)
-            || self.progress.get().is_some() && self.ahead.get() == Some(scarce)
-    }
-
     /// Aborts the connection during a send. The send's memory is released when it completes.
-    fn cut(&self) {
+    pub(crate) fn cut(&self) {
         self.is_cut.set(true);
         // This fails only if the connection is already closed.
         let _: io::Result<()> = self.socket.abort();
@@ -200,15 +183,18 @@ struct Sending<'a>(&'a Link);
 
 impl Sending<'_> {
     fn begin(link: &Link, now: Monotonic) -> Sending<'_> {
-        link.sending.set(link.ahead.take());
         link.progress.set(Some(Progress { at: now, taken_bytes: None }));
         Sending(link)
+    }
+
+    fn link(&self) -> &Link {
+        self.0
     }
 }
 
 impl Drop for Sending<'_> {
     fn drop(&mut self) {
-        self.0.sending.set(None);
+        self.0.is_relaying.set(false);
         self.0.progress.set(None);
     }
 }
@@ -238,30 +224,10 @@ impl Links {
         self.links.iter().filter(is_selected).cloned().collect()
     }
 
-    /// The longest stall among the connections that hold `scarce`.
-    pub(crate) fn longest_stall(&self, scarce: Scarce, now: Monotonic) -> Duration {
-        self.longest_stalled(scarce, now).map_or(Duration::ZERO, |(stall, _)| stall)
-    }
-
-    /// Closes the longest-stalled connection that holds `scarce`, if it has stalled for at least `stall_min`.
-    pub(crate) fn cut_longest_stalled(
-        &self,
-        scarce: Scarce,
-        now: Monotonic,
-        stall_min: Duration,
-    ) -> bool {
-        match self.longest_stalled(scarce, now) {
-            Some((stall, link)) if stall >= stall_min => {
-                link.cut();
-                true
-            }
-            _ => false,
-        }
-    }
-
-    fn longest_stalled(&self, scarce: Scarce, now: Monotonic) -> Option<(Duration, Rc<Link>)> {
+    /// The relayed response that has been stalled for longest, and that time.
+    pub(crate) fn longest_stalled(&self, now: Monotonic) -> Option<(Duration, Rc<Link>)> {
         let links = self.links.iter().filter_map(Weak::upgrade);
-        let keepers = links.filter(|link| link.keeps(scarce) && !link.is_cut.get());
+        let keepers = links.filter(|link| link.is_relaying.get() && !link.is_cut.get());
         let stalls = keepers.map(|link| (link.stalled_for(now), link));
         // On a tie, choose the oldest connection.
         stalls.reduce(|longest, other| if other.0 > longest.0 { other } else { longest })

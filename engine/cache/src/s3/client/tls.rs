@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use nilas_net::tls::{self, RECORD_PLAINTEXT_BYTES_MAX, Session};
 use nilas_service::tls::CurrentAcceptor;
 use nilas_shards::{Parts, Socket, Transport};
@@ -56,49 +56,64 @@ impl TlsLayer {
 
     /// Encrypts the parts into a slab, with one send each time that it is full and one at the end.
     pub(super) async fn send(&self, socket: &Socket, parts: Parts) -> io::Result<()> {
-        let (mut plaintext, mut following) = (&[][..], parts.slices());
-        loop {
-            let mut slab = self.shared.slabs.take();
-            let is_spare = slab.is_spare();
-            let records = slab.reset();
-            let encrypted =
-                self.session.borrow_mut().encrypt_chained(&mut plaintext, &mut following, records);
-            let sent_bytes = records.len() as u64;
+        let mut done_bytes = 0;
+        while done_bytes < parts.len() {
+            let mut slab = self.shared.slabs.take_for(socket, parts.len() - done_bytes);
+            let encrypted = self.encrypt(&parts, &mut done_bytes, &mut slab);
             // Also after a failure: the alert is of no use to the client if a record before it is missing.
-            if sent_bytes > 0 {
-                send_records(socket, records, is_spare).await?;
-            }
+            let sent_bytes = socket.send(slab.take_records(socket.reactor())).await?;
             encrypted?;
-            if plaintext.is_empty() {
-                return self.flush(socket).await;
-            }
             // Connections that wait without a slab take turns with the same few, which stay in the processor's cache.
             drop(slab);
-            socket.reactor().pace(sent_bytes).await;
+            if done_bytes < parts.len() {
+                socket.reactor().pace(sent_bytes as u64).await;
+            }
         }
+        self.flush(socket).await
+    }
+
+    /// Encrypts the head and as much more as one slab takes, and drops the parts before it sends that. Returns the length
+    /// of the plaintext.
+    pub(super) async fn send_some(&self, socket: &Socket, parts: Parts) -> io::Result<usize> {
+        let mut done_bytes = 0;
+        let (mut slab, encrypted) = loop {
+            let mut slab = self.shared.slabs.take_for(socket, parts.len() - done_bytes);
+            let encrypted = self.encrypt(&parts, &mut done_bytes, &mut slab);
+            if done_bytes >= parts.head_bytes() || encrypted.is_err() {
+                break (slab, encrypted);
+            }
+            // Only a head of more than one record gets here.
+            socket.send(slab.take_records(socket.reactor())).await?;
+        };
+        drop(parts);
+        socket.send(slab.take_records(socket.reactor())).await?;
+        encrypted?;
+        drop(slab);
+        self.flush(socket).await?;
+        Ok(done_bytes)
+    }
+
+    /// Fills a slab with the bytes of `parts` from `done_bytes` on, and advances that offset.
+    fn encrypt(&self, parts: &Parts, done_bytes: &mut usize, slab: &mut Slab) -> io::Result<()> {
+        let (mut plaintext, mut following) = (&[][..], parts.slices_from(*done_bytes));
+        let encrypted = self.session.borrow_mut().encrypt_chained(
+            &mut plaintext,
+            &mut following,
+            slab.records(),
+        );
+        *done_bytes = parts.len() - plaintext.len() - following.map(<[u8]>::len).sum::<usize>();
+        encrypted
     }
 
     /// Sends pending handshake messages and alerts.
     async fn flush(&self, socket: &Socket) -> io::Result<()> {
-        let mut slab = Slab::of_one_record();
         while self.session.borrow().has_output() {
-            let records = slab.reset();
-            self.session.borrow_mut().take_output(records);
-            send_records(socket, records, false).await?;
+            let mut slab = Slab::of_one_record();
+            self.session.borrow_mut().take_output(slab.records());
+            socket.send(slab.take_records(socket.reactor())).await?;
         }
         Ok(())
     }
-}
-
-async fn send_records(socket: &Socket, records: &mut BytesMut, is_spare: bool) -> io::Result<()> {
-    let mut parts = socket.reactor().parts();
-    let records = records.split().freeze();
-    if is_spare {
-        parts.push_spare_bytes(records)
-    } else {
-        parts.push_bytes(records)
-    }
-    socket.send(parts).await.map(drop)
 }
 
 impl Client {

@@ -5,12 +5,12 @@ use std::rc::Rc;
 
 use nilas_base::ByteRange;
 use nilas_origin::Signer;
-use nilas_shards::store::leased_bytes;
+use nilas_shards::store::{are_spare, leased_bytes};
 
 use super::head::{self, Shape};
 use super::stream::note_request;
 use super::{Served, end, open_ended};
-use crate::call::{Found, Scarce};
+use crate::call::Found;
 use crate::metrics::Tier;
 use crate::owner::disk::direct;
 use crate::owner::fill;
@@ -19,47 +19,53 @@ use crate::s3::request::Request;
 use crate::shard::Shard;
 use crate::telemetry::sizing;
 
-/// Sends the whole response. Returns `None` if it needs a stream, which continues with the leases in `found`.
+/// The response needs a stream, which continues with the leases in its `Found`.
+#[derive(Default)]
+pub(super) struct NeedsStream {
+    /// Whether those leases were read from the cache device.
+    pub(super) is_from_disk: bool,
+}
+
+/// Sends the whole response.
 pub(super) async fn send(
     shard: &Rc<Shard>,
     client: &Client,
     request: &Request<'_>,
     (found, signer): (&mut Found, &Signer),
     shape: Shape<'_>,
-) -> Option<Served> {
+) -> Result<Served, NeedsStream> {
     let Found { mapping, leases, .. } = found;
     let bytes = shape.bytes(mapping.length);
     if found.waited
         || !(1..=fill::wait_queue::SMALL_ANSWER_BYTES_MAX).contains(&bytes.len())
         || open_ended::applies(shard, mapping, bytes)
     {
-        return None;
+        return Err(NeedsStream::default());
     }
     let (class, _) = mapping.first_of_a_class(bytes);
-    let (mut tier, mut owner) = (class.tier(), shard.id);
+    let mut tier = class.tier();
     if leases.is_empty() {
-        let want = fill::block_want(shard, mapping, signer, bytes)?;
+        let want = fill::block_want(shard, mapping, signer, bytes).ok_or(NeedsStream::default())?;
         if want.range.len() < bytes.len() || !direct::read_here(shard, &want, leases).await {
-            return None;
+            return Err(NeedsStream::default());
+        }
+        if !are_spare(leases) {
+            return Err(NeedsStream { is_from_disk: true });
         }
         tier = Tier::Disk;
         shard.counters.miss(class.tier());
-    } else if leased_bytes(leases) == bytes.len() {
+    } else if leased_bytes(leases) == bytes.len() && are_spare(leases) {
         shard.counters.hit(tier, 0);
-        if !found.is_replica {
-            owner = shard.geometry.home(mapping.home_hash);
-        }
     } else {
-        return None;
+        return Err(NeedsStream::default());
     }
     note_request(shard, mapping, signer, bytes);
     count(shard, request, found, (tier, bytes));
     let mut parts = client.parts();
     head::write(shard, request, (&found.mapping, signer), shape).push_to(&mut parts);
     found.leases.drain(..).for_each(|lease| parts.push_lease(lease));
-    client.keep_ahead(Scarce::Leases { owner, class });
     let sent = client.send(parts).await.map_err(|error| error.failure());
-    Some(end(shard, request, &found.mapping, (shape, tier), sent))
+    Ok(end(shard, request, &found.mapping, (shape, tier), sent))
 }
 
 fn count(shard: &Shard, request: &Request<'_>, found: &Found, (tier, bytes): (Tier, ByteRange)) {

@@ -82,6 +82,11 @@ impl ServedBytes {
         served_bytes
     }
 
+    /// Removes bytes of the last `add`, which were not sent after all.
+    pub(super) fn take_back(&mut self, bytes: u64) {
+        self.uncounted_bytes -= bytes;
+    }
+
     /// Counts all but the last `untaken_bytes`, and returns their number.
     #[inline]
     pub(super) fn settle(&self, counters: &ShardCounters, untaken_bytes: u64) -> u64 {

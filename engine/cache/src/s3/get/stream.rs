@@ -8,22 +8,27 @@
 //! - The range reaches the end of the object, so the client may not want all of it (`open_ended`).
 //! - Bytes that were fetched for this response were evicted before they could be sent (`eviction`).
 //!
+//! Only spare leases wait for the client, so slow clients cannot take the leases of others. Of any other piece, the
+//! socket gets what it takes at once. The response then *rewinds* to the first unsent byte, and looks it up again when
+//! the socket has room.
+//!
 //! The head is sent with the first piece, so a failure until then can still become a restart, a relay or an error
 //! response. A later failure ends the connection: the client sees a short body, never a mix of two versions.
 
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nilas_base::{ByteRange, ShardId};
+use nilas_base::ByteRange;
 use nilas_origin::{OriginError, Signer};
-use nilas_shards::store::{Leases, ReadKind, leased_bytes, take_send};
+use nilas_shards::store::{Leases, ReadKind, are_spare, leased_bytes, take_send};
 
 use super::Served;
 use super::eviction::EvictionWatch;
 use super::head::{self, Shape};
 use super::open_ended::{self, OpenEnded, Response};
 use super::progress::{ProgressMeter, ServedBytes};
-use crate::call::{BlockWant, Call, Found, ReadAnswer, ReadCall, Scarce};
+use crate::call::{BlockWant, Call, Found, ReadAnswer, ReadCall};
 use crate::join::both_unless_failed;
 use crate::metrics::{Failure, Tier};
 use crate::object::mapping::Mapping;
@@ -74,6 +79,7 @@ pub(super) struct Stream<'a> {
     reason = "the usual answer is the large one, and allocates nothing"
 )]
 enum Piece {
+    /// Empty if the response has rewound.
     Bytes(Leases),
     VersionGone,
     Failed,
@@ -86,14 +92,18 @@ enum Piece {
 }
 
 impl<'a> Stream<'a> {
+    /// `is_from_disk` says whether the leases in `found` were just read from the cache device.
     pub(super) fn new(
         shard: &'a Rc<Shard>,
         client: &Client,
         found: &mut Found,
         signer: &'a Signer,
         bytes: ByteRange,
+        is_from_disk: bool,
     ) -> Stream<'a> {
-        let tier = if found.waited {
+        let tier = if is_from_disk {
+            Tier::Disk
+        } else if found.waited {
             if found.is_from_peer { Tier::Peer } else { Tier::Origin }
         } else {
             found.mapping.first_of_a_class(bytes).0.tier()
@@ -143,20 +153,34 @@ impl<'a> Stream<'a> {
         };
         let mut head = Some(head::write(self.shard, request, (&self.mapping, self.signer), shape));
         loop {
-            if self.kind == ReadKind::Large && !self.is_just_received {
+            if self.kind == ReadKind::Large && !self.is_just_received && !piece.is_empty() {
                 self.shard.reactor.pace(leased_bytes(&piece)).await;
             }
-            let mut parts = client.parts();
+            let (mut parts, may_wait) = (client.parts(), are_spare(&piece));
             if let Some(head) = head.take() {
                 head.push_to(&mut parts);
             }
             piece.drain(..).for_each(|lease| parts.push_lease(lease));
+            if !may_wait {
+                let bytes = parts.len();
+                match client.send_some(parts).await {
+                    Ok(sent_bytes) => self.rewind((bytes - sent_bytes) as u64),
+                    Err(error) => {
+                        self.abandon(client, request);
+                        return self.end(request, shape, Err(error.failure()));
+                    }
+                }
+                // The next round has nothing to send, so it only reads the next piece or ends the response.
+                continue;
+            }
             if self.rest.is_empty() {
                 self.finish(request, self.rest.end);
                 let sent = client.send(parts).await;
                 return self.end(request, shape, sent.map_err(|error| error.failure()));
             }
-            let sent = both_unless_failed(client.send(parts), self.later_piece(client)).await;
+            // Pinned here, or the connection's task would have room for each of them twice.
+            let sent =
+                both_unless_failed(pin!(client.send(parts)), pin!(self.later_piece(client))).await;
             let cut_by = match sent {
                 Ok(((), Piece::Bytes(leases))) => {
                     piece = leases;
@@ -176,6 +200,28 @@ impl<'a> Stream<'a> {
             };
             self.abandon(client, request);
             return self.end(request, shape, Err(cut_by));
+        }
+    }
+
+    /// Takes back the last `bytes` that were looked up, whose leases have been dropped.
+    fn rewind(&mut self, bytes: u64) {
+        if bytes == 0 {
+            return;
+        }
+        self.leased.clear();
+        self.rest.start -= bytes;
+        self.hits_end = self.hits_end.min(self.rest.start);
+        self.served.take_back(bytes);
+        // Otherwise a slow download would count as repeated reads, and its blocks would displace hot ones.
+        let want = fill::block_want(self.shard, &self.mapping, self.signer, self.rest)
+            .expect("the rest is not empty");
+        let owner = self.shard.geometry.owner(self.mapping.home_hash, want.index);
+        if owner == self.shard.id {
+            want.expect_read(self.shard);
+        } else {
+            let call = Call::Rewind(want);
+            self.shard.counters.exchange_call();
+            self.shard.exchange.notify(call.lane(), owner, call);
         }
     }
 
@@ -218,8 +264,7 @@ impl<'a> Stream<'a> {
             return Ok(given);
         }
         if !given.is_empty() {
-            let home = self.shard.geometry.home(self.mapping.home_hash);
-            self.take(client, if self.is_replica { self.shard.id } else { home }, &given);
+            self.take(&given);
             return Ok(given);
         }
         match self.next_piece(client).await {
@@ -239,6 +284,11 @@ impl<'a> Stream<'a> {
         loop {
             match self.next_piece(client).await {
                 Piece::Throttled => {}
+                // The previous send may wait for as long as the client likes.
+                Piece::Bytes(ref leases) if !are_spare(leases) && client.is_sending() => {
+                    self.rewind(leased_bytes(leases));
+                    return Piece::Bytes(Leases::new());
+                }
                 piece => return piece,
             }
             let name = self.mapping.name.as_ref().as_ref();
@@ -271,7 +321,7 @@ impl<'a> Stream<'a> {
         self.is_just_received = false;
         let owner = self.shard.geometry.owner(self.mapping.home_hash, want.index);
         if !self.leased.is_empty() {
-            return self.next_of_batch(client, owner);
+            return self.next_of_batch();
         }
         if (owner == self.shard.id || self.is_replica)
             && let Some(leases) = fill::read_now(self.shard, &want, self.kind)
@@ -279,7 +329,7 @@ impl<'a> Stream<'a> {
             if overhang > 0 {
                 span::begin(self.shard, &want, overhang);
             }
-            self.take(client, self.shard.id, &leases);
+            self.take(&leases);
             return Piece::Bytes(leases);
         }
         let asked = ByteRange::new(wanted.start, wanted.start + want.range.len());
@@ -300,7 +350,7 @@ impl<'a> Stream<'a> {
                     };
                 }
                 self.leased = leases;
-                self.next_of_batch(client, owner)
+                self.next_of_batch()
             }
             ReadAnswer::VersionGone => {
                 self.forget().await;
@@ -313,10 +363,10 @@ impl<'a> Stream<'a> {
         }
     }
 
-    fn next_of_batch(&mut self, client: &Client, owner: ShardId) -> Piece {
+    fn next_of_batch(&mut self) -> Piece {
         let leases =
             if self.is_just_received { self.leased.take() } else { take_send(&mut self.leased) };
-        self.take(client, owner, &leases);
+        self.take(&leases);
         Piece::Bytes(leases)
     }
 
@@ -327,10 +377,9 @@ impl<'a> Stream<'a> {
         self.shard.call(home, Box::new(Call::Forget(Arc::clone(&self.mapping)))).await;
     }
 
-    /// Advances past the leased bytes, counts them, and records that the next send holds these leases.
-    fn take(&mut self, client: &Client, owner: ShardId, leases: &Leases) {
+    /// Advances past the leased bytes, and counts them.
+    fn take(&mut self, leases: &Leases) {
         let (class, _) = self.mapping.first_of_a_class(self.rest);
-        client.keep_ahead(Scarce::Leases { owner, class });
         let bytes = leased_bytes(leases);
         self.rest.start += bytes;
         let (tier, earlier_tier) = (class.tier(), self.served.tier());

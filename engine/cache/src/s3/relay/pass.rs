@@ -9,7 +9,6 @@ use nilas_origin::OriginAnswer;
 
 use super::location::{self, Addresses, Retelling};
 use super::settle::Passing;
-use crate::call::Scarce;
 use crate::home::invalidate::Write;
 use crate::metrics::{Failure, Tier};
 use crate::object::header::is_told_anew;
@@ -126,8 +125,8 @@ async fn forward_response(
         shard.counters.sent(Tier::Origin, bytes);
         request.notes.took(bytes);
         put_rewritten(&mut parts, framing, piece, retelling.as_mut());
-        client.keep_ahead(Scarce::Buffers);
-        if let Err(error) = client.send(std::mem::replace(&mut parts, client.parts())).await {
+        let piece = std::mem::replace(&mut parts, client.parts());
+        if let Err(error) = client.send_relayed(piece).await {
             error.failure().into_iter().for_each(|failure| shard.counters.failure(failure));
             return Next::Close;
         }

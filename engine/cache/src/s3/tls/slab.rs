@@ -1,11 +1,15 @@
 //! Slabs: reused buffers that TLS records are encrypted into and sent from. A connection holds one
-//! only while it sends, or until the kernel releases a send that it did not copy. When all are taken it gets a
-//! buffer of one record instead, so stalled clients can slow others down but never block them.
+//! only while it sends, or until the kernel releases a send that it did not copy.
+//!
+//! Half of the slabs are *spare*, and may wait for a client. The others are filled only with what the socket takes at
+//! once, so slow clients leave them to the rest. A connection whose socket is full, or that finds all slabs taken, gets a
+//! buffer of one record instead.
 
 use std::cell::{Cell, RefCell};
 
 use bytes::BytesMut;
 use nilas_net::tls::RECORD_BYTES_MAX;
+use nilas_shards::{Parts, Reactor, Socket};
 
 /// A response head and 256 KiB of body.
 const SLAB_BYTES: usize = 17 * RECORD_BYTES_MAX;
@@ -20,9 +24,10 @@ pub struct Slabs {
 }
 
 /// A buffer that returns to its pool when it is dropped.
-pub struct Slab<'a> {
+pub(crate) struct Slab<'a> {
     bytes: BytesMut,
     pool: Option<&'a Slabs>,
+    is_spare: bool,
 }
 
 impl Slabs {
@@ -36,17 +41,29 @@ impl Slabs {
         }
     }
 
-    pub fn take(&self) -> Slab<'_> {
+    /// Takes an empty buffer for the next of `plaintext_bytes` that go to `socket`.
+    pub(crate) fn take_for(&self, socket: &Socket, plaintext_bytes: usize) -> Slab<'_> {
+        self.take(|| if plaintext_bytes > RECORD_BYTES_MAX { socket.send_room_bytes() } else { 0 })
+    }
+
+    fn take(&self, room_bytes: impl FnOnce() -> usize) -> Slab<'_> {
         self.take_back_released();
-        if self.taken.get() == self.taken_max {
+        let taken = self.taken.get() + 1;
+        if taken > self.taken_max {
             return Slab::of_one_record();
         }
-        self.taken.set(self.taken.get() + 1);
-        let bytes = self.free.borrow_mut().pop();
-        Slab {
-            bytes: bytes.unwrap_or_else(|| BytesMut::with_capacity(SLAB_BYTES)),
-            pool: Some(self),
+        let is_spare = taken <= self.taken_max / 2;
+        let capacity = if is_spare { SLAB_BYTES } else { room_bytes() };
+        if capacity <= RECORD_BYTES_MAX {
+            return Slab::of_one_record();
         }
+        self.taken.set(taken);
+        let bytes = self.free.borrow_mut().pop();
+        let mut bytes = bytes.unwrap_or_else(|| BytesMut::with_capacity(SLAB_BYTES));
+        if capacity < SLAB_BYTES {
+            drop(bytes.split_off(capacity));
+        }
+        Slab { bytes, pool: Some(self), is_spare }
     }
 
     fn take_back_released(&self) {
@@ -70,23 +87,23 @@ impl Slabs {
 impl Slab<'_> {
     /// A buffer outside the pool, which counts as memory of its connection.
     pub(crate) fn of_one_record() -> Self {
-        Slab { bytes: BytesMut::new(), pool: None }
+        Slab { bytes: BytesMut::with_capacity(RECORD_BYTES_MAX), pool: None, is_spare: false }
     }
 
-    /// Whether the pool can do without it until a zero-copy send is released: half of the slabs stay for the others.
-    pub(crate) fn is_spare(&self) -> bool {
-        self.pool.is_some_and(|pool| pool.taken.get() <= pool.taken_max / 2)
-    }
-
-    /// The buffer, empty and at full capacity. It is the same memory as before, unless the kernel
-    /// still holds that for a send that is being cancelled.
-    pub fn reset(&mut self) -> &mut BytesMut {
-        let capacity = if self.pool.is_some() { SLAB_BYTES } else { RECORD_BYTES_MAX };
-        self.bytes.clear();
-        if !self.bytes.try_reclaim(capacity) {
-            self.bytes = BytesMut::with_capacity(capacity);
-        }
+    /// The buffer, which must not grow.
+    pub(crate) fn records(&mut self) -> &mut BytesMut {
         &mut self.bytes
+    }
+
+    /// Moves the records into a send. The slab is reused only after that send has dropped them.
+    pub(crate) fn take_records(&mut self, reactor: &Reactor) -> Parts {
+        let (mut parts, records) = (reactor.parts(), self.bytes.split().freeze());
+        if self.is_spare {
+            parts.push_spare_bytes(records)
+        } else {
+            parts.push_bytes(records)
+        }
+        parts
     }
 }
 
@@ -110,8 +127,8 @@ mod tests {
     use super::*;
 
     fn send(slabs: &Slabs) -> bytes::Bytes {
-        let mut slab = slabs.take();
-        let bytes = slab.reset();
+        let mut slab = slabs.take(|| usize::MAX);
+        let bytes = slab.records();
         bytes.extend_from_slice(b"record");
         bytes.split().freeze()
     }
@@ -129,10 +146,23 @@ mod tests {
     #[test]
     fn beyond_the_limit_a_send_gets_one_record() {
         let slabs = Slabs::new(2 * SLAB_BYTES as u64 - 1);
-        let first = slabs.take();
-        assert_eq!(slabs.take().reset().capacity(), RECORD_BYTES_MAX);
+        let first = slabs.take(|| usize::MAX);
+        assert_eq!(slabs.take(|| usize::MAX).records().capacity(), RECORD_BYTES_MAX);
         assert_eq!(slabs.taken_bytes(), slabs.bytes_max());
         drop(first);
-        assert_eq!(slabs.take().reset().capacity(), SLAB_BYTES);
+        assert_eq!(slabs.take(|| usize::MAX).records().capacity(), SLAB_BYTES);
+    }
+
+    #[test]
+    fn the_second_half_of_the_slabs_holds_only_what_the_socket_takes() {
+        let slabs = Slabs::new(2 * SLAB_BYTES as u64);
+        let mut stalled = slabs.take(|| 0);
+        assert_eq!(stalled.records().capacity(), SLAB_BYTES);
+        for (room_bytes, capacity) in
+            [(0, RECORD_BYTES_MAX), (50_000, 50_000), (1 << 20, SLAB_BYTES)]
+        {
+            assert_eq!(slabs.take(|| room_bytes).records().capacity(), capacity);
+            assert_eq!(slabs.taken_bytes(), SLAB_BYTES as u64);
+        }
     }
 }

@@ -70,7 +70,7 @@ fn auto_names_what_keeps_it_from_using_all_cores() {
         (1024, "--cache.metadata_bytes=256MiB", 32, "cache.metadata_bytes to 1016MiB"),
         (1024, "--disk.path=/nvme --disk.mapping_bytes=16MiB", 1, "disk.mapping_bytes to"),
         (4, "", 32, "add memory"),
-        (16, "", 93, "add memory"),
+        (16, "", 75, "add memory"),
         (
             32,
             "--disk.path=/nvme --cache.data_bytes=26GiB --cache.metadata_bytes=2GiB",
