@@ -183,6 +183,13 @@ impl<'a> RequestHead<'a> {
         self.expects_otherwise
     }
 
+    /// Whether the request has `Cache-Control: max-age=0`. `no-cache` does not count, because some clients send it with
+    /// every request.
+    #[inline]
+    pub fn demands_revalidation(&self) -> bool {
+        self.only(Known::CacheControl).is_some_and(|it| it.eq_ignore_ascii_case(b"max-age=0"))
+    }
+
     /// The headers in request order. Values are trimmed of surrounding whitespace.
     pub fn headers(
         &self,

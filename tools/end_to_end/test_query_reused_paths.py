@@ -1,4 +1,4 @@
-"""SQL is never staler than the node: what it has cached of a file without a generated ID counts only for that version."""
+"""SQL never reads an earlier file of the same path, from its own caches or from the node's."""
 
 import contextlib
 import dataclasses
@@ -11,10 +11,10 @@ import pytest
 
 from lakehouse import handmade, watch
 from lakehouse import raw_commits as raw
-from lakehouse.client import Client, target, until
+from lakehouse.client import Client, target
 from lakehouse.handmade import FILE_ID, place
 from lakehouse.http_service import HttpService, Request
-from lakehouse.query import QueryFailed, QueryProcess, Reply, exchange
+from lakehouse.query import QueryProcess, Reply, exchange
 from lakehouse.query_tables import TableCatalog, values
 from lakehouse.search import VectorTable, random_vectors, rows_of
 from lakehouse.seaweed import OBJECT_BUCKET
@@ -99,31 +99,24 @@ def warm(process: QueryProcess, statement: str) -> list[int]:
 @statements
 @pytest.mark.parametrize("numbers", [[2], [2, 3, 4]], ids=["same size", "grown"])
 @pytest.mark.parametrize("is_recreated", [True, False], ids=["recreated", "overwritten"])
-def test_a_query_before_the_nodes_poll_leaves_no_old_rows(
+def test_a_query_before_the_nodes_poll_has_the_new_rows(
     process: QueryProcess, catalog: TableCatalog, name: str, statement: str, numbers: list[int], is_recreated: bool
 ) -> None:
     name = f"watched{name}"
     table, statement = new_table(catalog, name), statement.format(name)
-    old = write(table, 1)
-    catalog.commit(name, table, old)
+    files = [f"part-{index}.parquet" for index in range(40)]
+    old = [write(table, 1, file=file) for file in files]
+    catalog.commit(name, table, *old)
     watch.hint_at(process.node, name, namespace=["db"])
     watch.wait_for(process.node, lambda known: known.get(name, {}).get("state") == "warm")
-    assert warm(process, statement) == [1]
-
-    def is_node_current() -> bool:
-        with contextlib.closing(Client(process.node.endpoint)) as client:
-            return bool(client.get(target(place(old.path)[1])).body == handmade.parquet([(number, "k") for number in numbers]))
+    assert set(warm(process, statement)) == {1}
 
     table = new_table(catalog, name) if is_recreated else table
-    table.commit([write(table, *numbers)], removed=[old], operation="overwrite")
+    table.commit([write(table, *numbers, file=file) for file in files], removed=old, operation="overwrite")
     catalog.put_table("db", name, table.metadata_location, table.metadata)
-    for _ in range(3):
-        with contextlib.suppress(QueryFailed):
-            process.sql(statement)
-    assert not is_node_current()
-    watch.hint_at(process.node, name, namespace=["db"])
-    until("the node serves the new file", is_node_current, 60)
-    assert warm(process, statement) == numbers
+    with contextlib.closing(Client(process.node.endpoint)) as client:
+        assert client.get(target(place(old[0].path)[1])).body == handmade.parquet([(1, "k")]), "the node has not polled yet"
+    assert set(warm(process, statement)) == set(numbers)
 
 
 @statements
@@ -187,6 +180,7 @@ def test_a_warm_query_confirms_only_a_file_without_a_generated_id(
     relay.seen.clear()
     assert relayed.sql(statement.format(name)) == [[1]]
     assert [each.headers["range"] for each in relay.seen] == ["bytes=0-0"] * requests
+    assert not any("cache-control" in each.headers for each in relay.seen)
 
 
 def test_a_file_that_changes_during_a_query_is_not_cached_as_its_earlier_version(
@@ -202,13 +196,23 @@ def test_a_file_that_changes_during_a_query_is_not_cached_as_its_earlier_version
     assert relayed.sql(f"SELECT n FROM db.{name} WHERE n = 1") == [[1]]
 
 
-def test_a_delta_across_a_replaced_file_is_refused(process: QueryProcess, catalog: TableCatalog, name: str) -> None:
-    """The deleted rows are gone, and an empty delta would hide the change."""
+def delta_across(process: QueryProcess, catalog: TableCatalog, name: str, file: str, numbers: list[int]) -> Any:
+    """The delta of a commit that removes a file with the number 1, and adds one of the same path."""
     table = new_table(catalog, name)
-    old = write(table, 1)
+    old = write(table, 1, file=file)
     catalog.commit(name, table, old)
     since = table.current
-    table.commit([write(table, 2, 3, 4)], removed=[old], operation="overwrite")
+    table.commit([write(table, *numbers, file=file)], removed=[old], operation="overwrite")
     catalog.put_table("db", name, table.metadata_location, table.metadata)
-    response = process.request("GET", f"/v1/tables/db.{name}/delta?since={since}")
-    assert response.status == 500 and b"part-0.parquet" in response.body, response.body
+    return process.request("GET", f"/v1/tables/db.{name}/delta?since={since}")
+
+
+@pytest.mark.parametrize("numbers", [[2], [2, 3, 4]], ids=["same size", "grown"])
+def test_a_delta_across_a_replaced_file_is_refused(process: QueryProcess, catalog: TableCatalog, name: str, numbers: list[int]) -> None:
+    """The deleted rows are gone, and an empty delta would hide the change."""
+    response = delta_across(process, catalog, name, "part-0.parquet", numbers)
+    assert response.status == 410 and b"part-0.parquet under the same path" in response.body, response.body
+
+
+def test_a_file_with_a_generated_id_that_is_added_again_is_no_change(process: QueryProcess, catalog: TableCatalog, name: str) -> None:
+    assert delta_across(process, catalog, name, f"{FILE_ID}.parquet", [1]).checked().json()["rows"] == []

@@ -50,7 +50,7 @@ pub(crate) use listing::{RelationKind, unless_hidden, unless_unreadable};
 pub(crate) use name::{NameDefaults, TableName};
 pub(crate) use new_file::NewFile;
 pub(crate) use schema_history::{avro_name, may_have_false_nulls, promote, schemas_newest_first};
-pub(crate) use store::{is_missing_file, is_stale_read};
+pub(crate) use store::{CHECKS_IN_FLIGHT_MAX, is_missing_file, is_stale_read};
 pub(crate) use table::Table;
 pub(crate) use transaction::TableChange;
 pub(crate) use versions::FileVersion;
@@ -224,7 +224,7 @@ impl Lakehouse {
 
     /// The counters of the caches `table`, `manifest`, `footer`, `file`, `search` and `column`.
     pub(crate) fn cache_statistics(&self) -> Vec<CacheStatistics> {
-        let FileCaches { manifests, footers, files, derived, columns } = &*self.files;
+        let FileCaches { manifests, footers, files, derived, columns, .. } = &*self.files;
         vec![
             self.tables.statistics(),
             manifests.statistics(),

@@ -12,6 +12,7 @@ pub(crate) enum Known {
     Range,
     Origin,
     Authorization,
+    CacheControl,
     AmzDate,
     AmzContentSha256,
     /// Any name that begins with `if-`.
@@ -42,6 +43,7 @@ impl Known {
             10 if begins(name, b"x-amz-date") => Known::AmzDate,
             10 if begins(name, b"connection") => Known::Connection,
             13 if begins(name, b"authorization") => Known::Authorization,
+            13 if begins(name, b"cache-control") => Known::CacheControl,
             14 if begins(name, b"content-length") => Known::ContentLength,
             17 if begins(name, b"transfer-encoding") => Known::TransferEncoding,
             20 if begins(name, b"x-amz-content-sha256") => Known::AmzContentSha256,

@@ -134,6 +134,12 @@ pub async fn serve(shard: Rc<Shard>, mut queue: TableIndexQueue) {
     }
 }
 
+/// Makes the next read of an object revalidate at the origin, even if it is immutable.
+#[cold]
+pub(crate) async fn revalidate_next_read(shard: &Rc<Shard>, name: NameRef<'_>) {
+    retire(shard, vec![(name.bucket.into(), name.key.into())], true).await;
+}
+
 /// Sends the keys to their home shards in batches, grouped by bucket and home.
 async fn retire(shard: &Rc<Shard>, mut retired: Retired, even_listed: bool) {
     while !retired.is_empty() {

@@ -34,6 +34,7 @@ use crate::metrics::{Failure, Tier};
 use crate::object::identity::NameRef;
 use crate::object::mapping::{Mapping, Part, PartAsked};
 use crate::object::naming::root_shown_by;
+use crate::port::table_index;
 use crate::s3::client::Client;
 use crate::s3::request::{Next, Request};
 use crate::s3::{answer, relay};
@@ -87,6 +88,9 @@ pub(crate) async fn serve(
             None => return relay::relay(shard, client, request).await,
         },
     };
+    if request.head.demands_revalidation() {
+        Box::pin(table_index::revalidate_next_read(shard, name)).await;
+    }
     let part = part.as_deref();
     let want = want_of(request, (body, range), part);
     let with_terms = request.classified.has_terms.then(|| request.signer(shard));

@@ -130,7 +130,10 @@ fn parse(text: &str) -> Option<QueryCounters> {
         match (name, cache.map(|it| counters.caches.entry(it.to_owned()).or_default())) {
             ("queries_total", _) => counters.queries = counters.queries.saturating_add(value),
             ("running", _) => counters.running = value,
-            ("cache_hits_total", Some(cache)) => cache.hits = value,
+            // By default, every hit of the table cache is a revalidation.
+            ("cache_hits_total" | "cache_revalidations_total", Some(cache)) => {
+                cache.hits = cache.hits.saturating_add(value);
+            }
             ("cache_misses_total", Some(cache)) => cache.misses = value,
             ("cache_size_bytes", Some(cache)) => cache.size_bytes = value,
             _ => {}
@@ -168,11 +171,12 @@ mod tests {
             let text = format!(
                 "nilas_query_queries_total{{outcome=\"ok\"}} {a}\n{noise}\nnilas_query_other{noise}\n\
                  nilas_query_queries_total{{outcome=\"failed\"}} {b}\n\
+                 nilas_query_cache_revalidations_total{{cache=\"table\"}} {a}\n\
                  nilas_query_cache_hits_total{{cache=\"table\"}} {b}\n"
             );
             let counters = parse(&text).unwrap();
             prop_assert_eq!(counters.queries, u64::from(a) + u64::from(b));
-            prop_assert_eq!(counters.caches["table"].hits, u64::from(b));
+            prop_assert_eq!(counters.caches["table"].hits, u64::from(a) + u64::from(b));
         }
     }
 }

@@ -17,6 +17,7 @@ on_both_bodies! {
     a_named_file_is_confirmed_after_the_authorisation_ttl_and_a_declared_one_never
     a_named_file_is_confirmed_after_a_restart_and_a_declared_one_never
     an_unconfirmed_file_is_served_in_an_outage
+    a_client_can_demand_a_revalidation
 }
 
 const ICEBERG_METADATA: &str = "iceberg/metadata/v1.metadata.json";
@@ -127,6 +128,20 @@ fn a_named_file_is_confirmed_after_the_authorisation_ttl_and_a_declared_one_neve
     eventually("a delete shows", || node.client().get(&path, &[]).status == 404);
     assert_eq!(read(&node, DECLARED), "old");
     assert_eq!(origin.reads(&target(DECLARED)), 1);
+}
+
+fn a_client_can_demand_a_revalidation(ring: RingBody) {
+    let (origin, path) = (origin_with_both_files(), target(DECLARED));
+    let node = default_node_before(&origin, ring, &GLOB);
+    let read_with = |value| node.client().get(&path, &[("cache-control", value)]).text();
+    assert_eq!(read(&node, DECLARED), "old");
+    assert_eq!(read_with("max-age=0"), "old");
+    origin.place(&path, b"newer");
+    assert_eq!(read_with("no-cache"), "old", "the file is immutable again");
+    assert_eq!(read_with("max-age=0"), "newer");
+    let reads = origin.reads(&path);
+    assert_eq!(read(&node, DECLARED), "newer");
+    assert_eq!(origin.reads(&path), reads);
 }
 
 fn start_on_disk(origin: &WritableOrigin, ring: RingBody, disk: &TempDir) -> TestNode {

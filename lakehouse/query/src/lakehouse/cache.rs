@@ -19,6 +19,8 @@ use crate::error::{ErrorKind, QueryError, Result};
 
 /// How long the `file` cache keeps an entry.
 const FILE_TTL: Duration = Duration::from_secs(3600);
+/// They take about 30 MB. An entry that is forgotten costs one more origin request.
+const REVALIDATED_ENTRIES_MAX: u64 = 100_000;
 /// The size of an entry beside its value and path.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = 256;
 
@@ -116,6 +118,19 @@ pub(super) enum Content {
     },
 }
 
+impl Content {
+    pub(super) fn added_by(&self) -> AddedBy {
+        match *self {
+            Content::ManifestList { snapshot_id, .. } => (Some(snapshot_id), None),
+            Content::Manifest { snapshot_id, sequence_number, .. } => {
+                (Some(snapshot_id), Some(sequence_number))
+            }
+            Content::Footer { added_by, .. } | Content::Raw { added_by, .. } => added_by,
+            Content::Metadata { .. } | Content::Comparison { .. } => (None, None),
+        }
+    }
+}
+
 /// A value with its heap size. One cache holds several types; `Content` determines which.
 #[derive(Clone)]
 pub(super) struct Weighed {
@@ -137,6 +152,8 @@ pub(super) struct FileCaches {
     pub(super) files: FileCache,
     pub(super) derived: DerivedCache,
     pub(super) columns: Arc<ColumnCache>,
+    /// Digests of the entries for which the node has revalidated a file without a generated ID.
+    pub(super) revalidated: Cache<[u8; 32], ()>,
 }
 
 impl FileCaches {
@@ -152,6 +169,7 @@ impl FileCaches {
             manifests: FileCache::new("manifest", config.manifest_cache_bytes, None),
             footers: FileCache::new("footer", config.footer_cache_bytes, None),
             files: FileCache::new("file", config.file_cache_bytes, Some(FILE_TTL)),
+            revalidated: Cache::new(REVALIDATED_ENTRIES_MAX),
         }
     }
 }

@@ -26,13 +26,13 @@ use object_store::{
 
 use super::create_only::CreateOnly;
 use super::permits::{Holder, Permits, Subject};
-use super::versions::{ConfirmedVersions, FileVersion};
+use super::versions::{Authority, ConfirmedVersions, FileVersion, Revalidating};
 use crate::caller::NodeKey;
 use crate::error::{ErrorKind, QueryError, Result};
 
 const DELETES_IN_FLIGHT_MAX: usize = 16;
 /// Reads of one byte, each of which may wait for the origin.
-pub(super) const CHECKS_IN_FLIGHT_MAX: usize = 32;
+pub(crate) const CHECKS_IN_FLIGHT_MAX: usize = 32;
 /// Ends the message for a missing file, which stays recognisable when other errors quote it.
 const MISSING_FILE: &str =
     "does not exist; if its snapshot has just expired, run the statement again";
@@ -141,20 +141,25 @@ impl TableStore {
         Ok(())
     }
 
-    /// The version of a file for this load of the table. Unless the file is write-once, the first call asks the node.
-    pub(super) async fn version(&self, path: &Path) -> Result<FileVersion> {
+    /// The version of a file for this load of the table. Unless the file is write-once, the first call asks.
+    pub(super) async fn version(&self, path: &Path, authority: Authority) -> Result<FileVersion> {
         if has_write_once_name(path.as_ref()) {
             return Ok(FileVersion::WriteOnce);
         }
-        if let Some(version) = self.versions.find(path) {
+        if let Some(version) = self.versions.find(path, authority) {
             return Ok(version);
         }
         // Unlike a HEAD, this also gives a permit, and its errors have a code.
-        let response = self.get_opts(path, GetOptions::new().with_range(Some(0..1_u64))).await?;
+        let mut options = GetOptions::new().with_range(Some(0..1_u64));
+        options.extensions.insert(authority);
+        let response = self.get_opts(path, options).await?;
         let version = FileVersion::of(&response.meta);
         // An unread body would close the connection.
         response.bytes().boxed().await?;
-        Ok(self.versions.record(path, version))
+        if !self.versions.record(path, version, authority) {
+            return Err(overwritten(path));
+        }
+        Ok(version)
     }
 
     fn holder(&self, path: &Path) -> Result<&Holder> {
@@ -225,10 +230,11 @@ impl TableStore {
         if let Some(token) = session_token {
             builder = builder.with_token(token);
         }
-        if self.is_create_only {
-            let transport = HttpClient::new(self.node.transport.clone());
-            builder = builder.with_http_connector(CreateOnly(transport));
-        }
+        let transport = Revalidating(HttpClient::new(self.node.transport.clone()));
+        builder = match self.is_create_only {
+            true => builder.with_http_connector(CreateOnly(HttpClient::new(transport))),
+            false => builder.with_http_connector(transport),
+        };
         let client = builder.build()?;
         clients.insert(slot, client.clone());
         Ok((client, Path::parse(key)?))
@@ -388,7 +394,8 @@ impl ObjectStore for TableStore {
         if let Some(end) = permit_end {
             permits.record_read(holder, path.as_ref(), end);
         }
-        if self.versions.find(path).is_some_and(|it| it != FileVersion::of(&result.meta)) {
+        let confirmed = self.versions.find(path, Authority::Node);
+        if confirmed.is_some_and(|it| it != FileVersion::of(&result.meta)) {
             return Err(wrap(overwritten(path)));
         }
         result.meta.location = path.clone();

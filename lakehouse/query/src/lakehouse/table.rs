@@ -17,6 +17,7 @@ use iceberg::spec::{
     TableMetadataRef,
 };
 use nilas_base::Secret;
+use nilas_iceberg::naming::has_write_once_name;
 use object_store::ObjectStore;
 use object_store::path::Path;
 use roaring::RoaringTreemap;
@@ -31,6 +32,7 @@ use super::metadata::ParsedMetadata;
 use super::ownership::Ownership;
 use super::schema_history::FieldTypes;
 use super::store::{CHECKS_IN_FLIGHT_MAX, TableStore, overwritten};
+use super::versions::Authority;
 use super::{FileVersion, TableName, footer, manifest, metadata};
 use crate::error::{QueryError, Result};
 
@@ -147,9 +149,15 @@ impl Table {
         self.files.store.authorise_all(&set, locations).boxed().await
     }
 
+    /// Makes sure that the node does not serve an earlier file of the same path for an entry. Reads do so by
+    /// themselves, but [`Table::version`] does not know the entry.
+    pub(crate) async fn revalidate(&self, entry: &ManifestEntry) -> Result<()> {
+        self.files.revalidate(&self.path(entry.file_path())?, added_by(entry)).await
+    }
+
     /// The version of a file that this query reads. It makes a request only once, and none for a write-once file.
     pub(crate) async fn version(&self, location: &str) -> Result<FileVersion> {
-        self.files.store.version(&self.path(location)?).await
+        self.files.store.version(&self.path(location)?, Authority::Node).await
     }
 
     /// The same for several files, in their order.
@@ -345,8 +353,22 @@ impl TableFiles {
         self.key(path, Content::Footer { length, added_by: added_by(entry) }).await
     }
 
+    /// Has the origin confirm a file's version, unless it did so for the same entry in an earlier query.
+    async fn revalidate(&self, path: &Path, added_by: AddedBy) -> Result<()> {
+        if has_write_once_name(path.as_ref()) {
+            return Ok(());
+        }
+        let entry = digest((&self.name, self.uuid, path, added_by));
+        if self.caches.revalidated.get(&entry).boxed().await.is_none() {
+            self.store.version(path, Authority::Origin).boxed().await?;
+            self.caches.revalidated.insert(entry, ()).boxed().await;
+        }
+        Ok(())
+    }
+
     async fn key(&self, path: &Path, content: Content) -> Result<FileKey> {
-        let version = self.store.version(path).await?;
+        self.revalidate(path, content.added_by()).await?;
+        let version = self.store.version(path, Authority::Node).await?;
         Ok(FileKey {
             table: Arc::clone(&self.name),
             uuid: self.uuid,
@@ -368,6 +390,7 @@ impl TableFiles {
     ) -> Result<Bytes> {
         let cache = &self.caches.files;
         if !cache.is_enabled() {
+            self.revalidate(path, added_by).await?;
             return self.store.read(path, range).await;
         }
         let key = self.key(path, Content::Raw { range: range.clone(), added_by }).await?;

@@ -107,7 +107,7 @@ async fn fill(
         if history.lacks_parent {
             after.retain(|task| task.data.entry.snapshot_id() == Some(commit.snapshot_id()));
         }
-        let mut parts = changes::between(&before, &after);
+        let mut parts = changes::between(&before, &after)?;
         check_names(reader, history, index, &parts).await?;
         unchanged::exclude(reader, &mut parts).await?;
         if let Some(place) = page.fill(&parts, start.as_ref(), Some(commit.snapshot_id())).await? {

@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures::{FutureExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use iceberg::spec::Snapshot;
 use nilas_base::HashMap;
 use nilas_iceberg::naming::has_write_once_name;
 
 use crate::error::{ErrorKind, Result};
-use crate::lakehouse::{FileVersion, Table, digest};
+use crate::lakehouse::{CHECKS_IN_FLIGHT_MAX, FileVersion, Table, digest};
 use crate::scan::{FileTask, LiveFile, plan_files};
 
 /// An estimate for a manifest entry, which a cached listing keeps in memory.
@@ -71,6 +71,7 @@ impl Listing {
     async fn load(table: &Table, snapshot: &Snapshot) -> Result<(Listing, usize)> {
         let manifests = table.manifest_list(snapshot).await?;
         let tasks = plan_files(table, snapshot, &[]).await?;
+        revalidate(table, &tasks).boxed().await?;
         let mut locations = vec![snapshot.manifest_list().to_owned()];
         locations.extend(manifests.entries().iter().map(|file| file.manifest_path.clone()));
         locations.extend(file_locations(&tasks).into_iter().map(str::to_owned));
@@ -92,6 +93,16 @@ impl Listing {
         let bytes = locations.len() * ENTRY_BYTES + references * size_of::<LiveFile>();
         Ok((Listing { key, tasks, keys, rows, locations, mutable, versions }, bytes))
     }
+}
+
+/// Precedes the lookup of the versions, which could otherwise be those of earlier files.
+async fn revalidate(table: &Table, tasks: &[FileTask]) -> Result<()> {
+    let files = tasks.iter().flat_map(|task| task.deletes.iter().chain([&task.data]));
+    let distinct: HashMap<&str, &LiveFile> = files.map(|it| (it.entry.file_path(), it)).collect();
+    let files: Vec<&LiveFile> = distinct.into_values().collect();
+    let revalidate = |index: usize| table.revalidate(&files[index].entry);
+    let checks = stream::iter(0..files.len()).map(revalidate);
+    checks.buffer_unordered(CHECKS_IN_FLIGHT_MAX).try_collect().await
 }
 
 fn snapshot_key(snapshot: &Snapshot) -> (i64, i64, &str) {
