@@ -9,7 +9,8 @@ from lakehouse import handmade, policy_bucket
 from lakehouse.client import until
 from lakehouse.handmade import FILE_ID, place
 from lakehouse.policy_bucket import Key
-from lakehouse.query import OWN_KEY, QueryProcess
+from lakehouse.query import OWN_KEY, QueryFailed, QueryProcess
+from lakehouse.query_tables import TableCatalog, values
 from lakehouse.recorder import Recorder
 from lakehouse.search import VectorTable, random_vectors, rows_of
 from lakehouse.tables import TABLE_BUCKET
@@ -185,3 +186,30 @@ def test_a_withdrawn_permission_ends_with_the_authorisation_ttl(query, lake, tmp
         assert [statuses() for _ in range(3)] == [[200, 200]] * 3
         lake.deny(max(file.file_path for file in table.files()))
         until("both refusals", lambda: statuses() == [403, 403], 20)
+
+
+MASK = {"required-column-projections": [{"field-id": 1, "action": "replace-with-null"}]}
+RESTRICTIONS = {
+    "mask": ({"read-restrictions": MASK}, "read-restrictions"),
+    "filter": ({"read-restrictions": {"required-row-filter": False}}, "read-restrictions"),
+    "unknown kind": ({"read-restrictions": {"required-delay": 5}}, "read-restrictions"),
+    "server-side planning": ({"config": {"scan-planning-mode": "server"}}, "scan-planning-mode=server"),
+    "empty": ({"read-restrictions": {"required-column-projections": [], "required-row-filter": None}}, None),
+    "client-side planning": ({"read-restrictions": {}, "config": {"scan-planning-mode": "client"}}, None),
+}
+
+
+def test_a_table_that_its_catalog_restricts_is_refused_although_it_is_cached(query, origin):
+    with TableCatalog(origin) as catalog, query.start(catalogs=[catalog.item()]) as process:
+        table = catalog.create("people", 1, 2)
+        for name, (members, reason) in RESTRICTIONS.items():
+            assert values(process, "people") == [1, 2]
+            body = {"metadata-location": table.metadata_location, "metadata": table.metadata} | members
+            catalog.play("*/tables/people", 200, body)
+            if reason:
+                for statement in ("SELECT n FROM db.people", "SELECT count(*) FROM db.people", 'SELECT * FROM db."people$files"'):
+                    with pytest.raises(QueryFailed, match=reason):
+                        process.sql(statement)
+            else:
+                assert values(process, "people") == [1, 2], name
+            catalog.lift()

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use serde::Deserialize;
+use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::credential::StorageCredential;
@@ -20,6 +21,8 @@ pub struct LoadedTable {
     pub config: Properties,
     /// Vended credentials for the table's files.
     pub credentials: StorageCredentials,
+    /// The member of the response that forbids a client to read the table's files as they are, if there is one.
+    pub restriction: Option<&'static str>,
 }
 
 /// The result of loading a table.
@@ -40,6 +43,24 @@ struct TableBody<'a> {
     config: Properties,
     #[serde(default, rename = "storage-credentials")]
     storage_credentials: Option<Vec<StorageCredential>>,
+    #[serde(default, rename = "read-restrictions")]
+    read_restrictions: Value,
+}
+
+impl TableBody<'_> {
+    /// Kinds of restrictions that are unknown here count too.
+    fn restriction(&self) -> Option<&'static str> {
+        let is_empty = |it: &Value| it.is_null() || it.as_array().is_some_and(Vec::is_empty);
+        let is_unrestricted = match &self.read_restrictions {
+            Value::Object(members) => members.values().all(is_empty),
+            other => is_empty(other),
+        };
+        if !is_unrestricted {
+            return Some("read-restrictions");
+        }
+        let mode = self.config.get("scan-planning-mode");
+        mode.filter(|it| it.eq_ignore_ascii_case("server")).map(|_| "scan-planning-mode=server")
+    }
 }
 
 impl TableAnswer {
@@ -53,6 +74,7 @@ impl TableAnswer {
         if !metadata.starts_with('{') {
             return Err(CatalogError::unusable("the table's metadata is not a JSON object"));
         }
+        let restriction = body.restriction();
         let config = body.config;
         let vended = body.storage_credentials.unwrap_or_default();
         Ok(TableAnswer::Loaded(Box::new(LoadedTable {
@@ -61,6 +83,7 @@ impl TableAnswer {
             metadata: answer.body.slice_ref(metadata.as_bytes()),
             credentials: StorageCredentials::new(vended, &config)?,
             config,
+            restriction,
         })))
     }
 }

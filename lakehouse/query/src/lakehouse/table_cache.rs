@@ -23,7 +23,7 @@ use super::catalog::{Catalog, Identity};
 use super::maintenance::Claim;
 use super::metadata::ParsedMetadata;
 use super::{Freshness, TableName, metadata, ownership};
-use crate::error::{ErrorKind, Result};
+use crate::error::{ErrorKind, QueryError, Result};
 
 /// How long a response is used, unless the TTL is longer. An ETag covers only the metadata, so a change of what the
 /// catalog vends is noticed no sooner.
@@ -223,7 +223,14 @@ impl TableCache {
         previous: Option<&CatalogEntry>,
         files: &FileCaches,
     ) -> Result<CatalogEntry> {
-        let LoadedTable { etag, metadata_location, metadata: json, credentials, config } = table;
+        let LoadedTable {
+            etag,
+            metadata_location,
+            metadata: json,
+            credentials,
+            config,
+            restriction,
+        } = table;
         let token = config.get("token").filter(|token| !token.is_empty()).map(Secret::new);
         let metadata_location = metadata_location.unwrap_or_default();
         // An ETag is often derived from the location, which a table that is created again repeats if it is numbered.
@@ -258,7 +265,7 @@ impl TableCache {
         Ok(CatalogEntry {
             location,
             metadata_location,
-            metadata,
+            metadata: restriction.map_or(metadata, |it| Err(restricted(name, it))),
             credentials,
             token,
             tables_endpoint: config.get(ownership::ENDPOINT_PROPERTY).cloned(),
@@ -293,6 +300,14 @@ impl TableCache {
             .hash_one(name.to_string().to_lowercase());
         &self.epochs[hash as usize % EPOCHS]
     }
+}
+
+/// Even the metadata is withheld, because its bounds and counts tell of the hidden rows.
+fn restricted(name: &TableName, restriction: &str) -> QueryError {
+    ErrorKind::Unsupported.error(format!(
+        "the catalog restricts reads of the table {name} ({restriction}), and Nilas cannot apply \
+         its restrictions; use an engine that does, or an identity that may read the whole table"
+    ))
 }
 
 fn retention(ttl: Duration) -> Duration {
