@@ -6,7 +6,7 @@ use nilas_base::{ByteRange, Rng};
 use nilas_shards::area::AreaSet;
 
 use crate::content::block;
-use crate::model::{Medium, MemoryLimits, StoreRun};
+use crate::model::{Medium, MemoryLimits, SEGMENT_BYTES, StoreRun};
 
 /// What [`StoreRun::keep_all`] writes of a block. A segment holds five.
 const RANGE: ByteRange = ByteRange { start: 0, end: 200_000 };
@@ -95,4 +95,31 @@ fn new_partitions_beside_a_repeated_scan_are_fetched_once() {
         assert!(fetched <= 80, "day {day}: {fetched}");
     }
     device.end();
+}
+
+/// Most of these blocks are too short for the sample from which the device learns intervals.
+#[test]
+fn small_data_that_is_fetched_again_and_again_is_admitted_beside_a_repeated_scan() {
+    let (mut device, small) = (Device::new(false), ByteRange::new(0, 4096));
+    device.passes::<4>(SCAN);
+    for number in 1000..1020 {
+        device.pass(SCAN);
+        // The first fetch may be admitted on trial, which is not what this test is about.
+        device.set.admits(0, block(number), small);
+        assert!((0..5).any(|_| device.set.admits(0, block(number), small)), "block {number}");
+    }
+    device.end();
+}
+
+/// The area of a device of 64 segments, with the 110 bytes of index that the node gives each object.
+#[test]
+fn a_device_holds_three_fifths_of_its_size_in_objects_of_8_kib() {
+    const OBJECTS: u32 = (64 * SEGMENT_BYTES * 3 / 5).div_ceil(8 << 10);
+    let medium = std::rc::Rc::new(Medium::simulated(5, 63));
+    let index_bytes = u64::from(63 * SEGMENT_BYTES / (12 << 10) * 110);
+    medium.set_limits(MemoryLimits { index_bytes, ..MemoryLimits::WIDE });
+    let mut life = StoreRun::begin(&medium);
+    life.keep_first_bytes(0..OBJECTS, 8 << 10);
+    assert_eq!(life.usage().blocks, u64::from(OBJECTS));
+    life.end();
 }
