@@ -26,11 +26,13 @@ struct Segments {
     least: u64,
 }
 
-/// Reclaim frees whole segments, so with sixteen, one being filled and one being emptied waste
-/// little. A journal needs its ledger, the live entries, and room to rewrite them.
+/// A full area has two free segments and an open one, and the head takes another. That is a sixteenth
+/// of 64 segments, and a quarter of 16. Metadata has a small budget, which must not force small
+/// segments on the data. A journal needs its ledger, the live entries, and room to rewrite them.
 fn segments(kind: AreaKind) -> Segments {
     match kind {
-        AreaKind::Data | AreaKind::Metadata => Segments { wanted: 16, least: 8 },
+        AreaKind::Data => Segments { wanted: 64, least: 8 },
+        AreaKind::Metadata => Segments { wanted: 16, least: 8 },
         AreaKind::Mappings => Segments { wanted: 4, least: 4 },
     }
 }
@@ -136,6 +138,19 @@ mod tests {
         assert_eq!(segment_mib(&plan(2, 1024 * GIB, 100 * GIB, 10 * GIB)), 64);
         // Sixteen metadata segments do not fit, so there are eight of the smallest size.
         assert_eq!(segment_mib(&plan(1, 10 * GIB, 32 * MIB, 256 * MIB)), 4);
+    }
+
+    #[test]
+    fn the_head_and_the_reserved_segments_take_little_of_256_mib_or_more_for_each_shard() {
+        for (shards, mib) in
+            [1, 2, 4].into_iter().flat_map(|it| [256, 512, 1088, 4096].map(|mib| (it, mib)))
+        {
+            let plan = plan(shards, u64::from(shards) * mib * MIB, 4 * GIB, GIB);
+            let superblock = plan.lay_out(ID).expect("the budgets are large enough");
+            let area = superblock.place(AreaKind::Data, 0).expect("every shard has one");
+            let sealed_bytes = area.length - 3 * u64::from(area.segment_bytes);
+            assert!(16 * sealed_bytes >= 15 * mib * MIB, "{shards} shards of {mib} MiB");
+        }
     }
 
     #[test]
