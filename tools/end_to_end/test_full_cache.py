@@ -3,6 +3,7 @@ is reported as kept, done or warm."""
 
 import itertools
 import os
+import random
 
 import pytest
 
@@ -49,11 +50,11 @@ class Lake:
         self.origin, self.catalog, self.folder = origin, catalog, folder
         self.numbers, self.tables, self.node = itertools.count(), {}, None
 
-    def start(self, tier="memory", settings=None):
+    def start(self, tier="memory", settings=None, shards=2):
         device = {"disk.path": str(self.folder)} if TIERS[tier] else {}
         catalog = {"name": "lake", "url": self.catalog.url, "poll_interval": "1h", "hint_secret": watch.HINT_SECRET}
         settings = SETTINGS | TIERS[tier] | device | (settings or {})
-        self.node = Node(self.origin.endpoint, self.folder / "node", settings, catalogs=[catalog])
+        self.node = Node(self.origin.endpoint, self.folder / "node", settings, shards=shards, catalogs=[catalog])
         self.client = Client(self.node.endpoint)
         self.wait_until_warm()
         if device:
@@ -138,8 +139,9 @@ def test_what_was_warmed_prefetched_or_written_survives_a_scan(policy, tier, lak
     file, body = parquet_file(), os.urandom(4 * MIB)
     hot_column = file.chunks
     warmed, old = lake.commit("warmed", body, 3), lake.commit("compacted", file.body, form="PARQUET")
-    # The uploads exceed their share of a device's small memory, and this policy alone rejects the rest before it is written.
-    memory = {"cache.data_bytes": "64MiB"} if policy == "w-tinylfu" and TIERS[tier] else {}
+    # Only a quarter of the memory protects uploads, and a device's small memory has less than these two need. The other policies
+    # keep the excess until the upload is complete. These evict new blocks first, so they get the memory that the promise needs.
+    memory = {"cache.data_bytes": "64MiB"} if policy in ("sieve", "w-tinylfu") and TIERS[tier] else {}
     lake.start(tier, {"cache.eviction": policy} | memory)
     for _ in range(2):
         lake.read(old, file.body, hot_column)
@@ -206,6 +208,30 @@ def test_a_full_device_takes_new_partitions_at_once_but_little_of_a_scan(lake):
     lake.scan(3 * CACHE_MIB)
     assert metric(lake.node, "nilas_disk_admitted_bytes_total") - before < CACHE_MIB * MIB * 2 // 3
     assert lake.read(partition, body) == 0 or metric(lake.node, "nilas_disk_refused_total")
+
+
+# The smallest device for which the manual states its figures. The other budgets would allow segments of 16 MiB.
+TRAINING_MIB = 256
+TRAINING = {
+    "cache.block_bytes": "2MiB",
+    "cache.data_bytes": "16MiB",
+    "disk.data_bytes": f"{TRAINING_MIB}MiB",
+    "disk.metadata_bytes": "256MiB",
+    "disk.mapping_bytes": "64MiB",
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_shuffled", [False, True])
+def test_later_epochs_of_one_and_a_half_times_the_device_fetch_less_than_half(is_shuffled, lake):
+    lake.start("device", TRAINING, shards=1)
+    paths, order = lake.add(FILLER, TRAINING_MIB * 3 // 2 // FILLER_MIB), random.Random(1)
+    shares = []
+    for _ in range(6):
+        if is_shuffled:
+            order.shuffle(paths)
+        shares.append(lake.read(paths, FILLER) / (len(paths) * len(FILLER)))
+    assert max(shares[3:]) <= 0.45, shares
 
 
 def test_warming_writes_what_is_only_in_memory_to_a_full_device(lake):
