@@ -27,6 +27,11 @@ def test_a_full_cache_meets_the_targets_of_the_recorded_day(side, needs_node):
     day = Day(recorded, {side: replay.measure(recorded, side, None)})
     assert {it.name: round(it.value, 3) for it in day.measures(side) if it.target and it.value > it.target} == {}
     assert day.origin_bytes(side) >= sum(day.optimum) >= 3 * recorded.cache_bytes
+    scan = [step.kind for step in recorded.steps].index(Kind.SCAN)
+    assert day.costs[side][scan].missed_bytes > recorded.cache_bytes
+    if side == sides.MEMORY:
+        # Not all origin bytes: the node may still be following the scan, into the files that the dashboard opens.
+        assert day.costs[side][scan + 1].missed_bytes <= 0.02 * recorded.steps[scan + 1].column_bytes
 
 
 @pytest.mark.long

@@ -20,7 +20,7 @@ const STORE_DIVISOR: u64 = 8;
 const PINS_MAX: usize = 4096;
 /// What the record of a copy or a pin takes of the memory for mappings, in a table that has just grown.
 const RECORD_BYTES: u64 = 128;
-/// Reads that a pinned block is credited with per interval: as many as S3-FIFO counts.
+/// Reads that a pinned block is credited with per interval, which is more than a scan leaves.
 const CREDITED_READS: u8 = 3;
 
 type Key = (BlockId, StoreClass);

@@ -38,7 +38,9 @@ const SPARED_MAX: usize = 16;
 const GHOSTS_PER_BLOCK: usize = 3;
 
 /// The read counter saturates here. It is also how often the main queue can reinsert a block that is no longer read.
-const FREQUENCY_MAX: u8 = 3;
+/// The paper uses 3, which cannot tell a dashboard from a report that ran a few times. When a scan's read-ahead then
+/// takes memory from the main queue, whichever of the two is older loses.
+const FREQUENCY_MAX: u8 = 7;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum QueueKind {

@@ -246,6 +246,20 @@ fn the_default_prefers_hot_blocks_to_those_that_a_scan_reads_twice() {
     assert!((0..25).all(|number| cache.holds(number)));
 }
 
+/// Every tenth block of the scan has been read by the three runs of a report.
+#[test]
+fn the_default_prefers_a_dashboard_to_the_reports_that_a_scan_passes_over() {
+    let mut cache = Cache::new(EvictionKind::DEFAULT, 100);
+    (10_000..10_120).for_each(|number| cache.read(number));
+    (0..12).for_each(|_| (0..25).for_each(|number| cache.read(number)));
+    (0..12).for_each(|_| (25..50).for_each(|number| cache.read(number)));
+    for number in 1000..1300 {
+        let reads = if number % 10 == 0 { 4 } else { 1 };
+        (0..reads).for_each(|_| cache.read(number));
+    }
+    assert_eq!(pass(&mut cache, 0..50), 0);
+}
+
 /// SIEVE and W-TinyLFU pass for the first days, and then keep the old partitions forever.
 #[test]
 fn the_default_fetches_each_new_partition_once_however_many_came_before() {

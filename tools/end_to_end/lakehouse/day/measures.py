@@ -26,13 +26,15 @@ COMMIT_TITLES = {
 
 @dataclasses.dataclass
 class Cost:
-    """Of one step on one side. A replay knows only the first."""
+    """Of one step on one side. A replay knows only the first and the last."""
 
     origin_bytes: int
     seconds: float = 0
     origin_requests: int = 0
     # The part of `origin_bytes` that is from the files of the latest commit.
     new_bytes: int = 0
+    # In a replay, the part of `origin_bytes` that the step's reads take. The rest was fetched ahead, or in vain.
+    missed_bytes: int = 0
 
 
 # By side, for each step.

@@ -58,6 +58,7 @@ def measure(
         for before, step in zip([trace.steps[0], *trace.steps], trace.steps, strict=False):
             if starts_full and step.kind.is_counted and not before.kind.is_counted:
                 cache.check_full()
+            earlier = {read.file: len(origin.requested[lake.paths[read.file]]) for read in step.reads}
             for read in step.reads:
                 reader.take(lake.paths[read.file], read, trace.files[read.file].length)
             if step.added and step.kind != Kind.LOAD:
@@ -65,11 +66,16 @@ def measure(
                 cache.follow_commit(lake.metadata_locations)
             cache.settle()
             total_bytes = origin.requested_bytes(list(origin.requested))
-            costs.append(Cost(total_bytes - counted_bytes))
+            fetched = {file: origin.requested[lake.paths[file]][count:] for file, count in earlier.items()}
+            costs.append(Cost(total_bytes - counted_bytes, missed_bytes=sum(_overlap(it, fetched[it.file]) for it in step.reads)))
             counted_bytes = total_bytes
             if after_step:
                 after_step(step, cache.node)
         return costs
+
+
+def _overlap(read: Read, parts: list[range]) -> int:
+    return sum(len(range(max(part.start, read.start), min(part.stop, read.start + read.taken_bytes))) for part in parts)
 
 
 class _WideTable(handmade.Table):

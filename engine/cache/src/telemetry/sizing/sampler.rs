@@ -21,7 +21,7 @@ use crate::shard::Shard;
 
 /// Blocks whose latest reads a shard remembers.
 const RECENT_BLOCKS: usize = 1024;
-/// Repeated reads of a block that are pushed in a row. The default policy counts no further.
+/// Repeated reads of a block that are pushed in a row. More would hardly change what a policy evicts.
 const REPEATS_MAX: u8 = 3;
 /// Reads count as recent until 1/N of the smallest simulated size has been pushed. No policy evicts a block so soon.
 const RECENT_DIVISOR: u64 = 4;

@@ -214,7 +214,7 @@ impl S3Fifo {
             self.hand = self.after_in_main(id);
             yielding = self.yields(id, interval).then_some(id);
         }
-        yielding.inspect(|id| self.shift(*id, DECLINED, 3)).is_some()
+        yielding.inspect(|id| self.shift(*id, DECLINED, 7)).is_some()
     }
 
     fn bury(&mut self, id: BlockId) -> BlockId {
@@ -257,7 +257,7 @@ impl S3Fifo {
     }
 
     fn evict_main(&mut self, may_leave: MayLeave<'_>) -> Option<BlockId> {
-        for _ in 0..4 * self.queues[MAIN].len() {
+        for _ in 0..8 * self.queues[MAIN].len() {
             let Block { id, reads, weight_bytes } = self.queues[MAIN][0];
             if may_leave(id) && reads == 0 {
                 self.slack_bytes = self.third().min(self.slack_bytes + weight_bytes);
@@ -297,7 +297,7 @@ impl Oracle for S3Fifo {
     fn touch(&mut self, id: BlockId) {
         let block = self.queues.iter_mut().flatten().find(|block| block.id == id);
         let reads = &mut block.expect("it is held").reads;
-        *reads = 3.min(*reads + 1);
+        *reads = 7.min(*reads + 1);
         let history = self.histories.get_mut(&id).expect("it is held");
         history.interval = (self.now - history.used_at).max(history.interval / 2);
         history.used_at = self.now;
