@@ -205,7 +205,7 @@ def test_a_table_that_its_catalog_restricts_is_refused_although_it_is_cached(que
         for name, (members, reason) in RESTRICTIONS.items():
             assert values(process, "people") == [1, 2]
             body = {"metadata-location": table.metadata_location, "metadata": table.metadata} | members
-            catalog.play("*/tables/people", 200, body)
+            catalog.play("*/tables/people", 200, json.dumps(body).encode())
             if reason:
                 for statement in ("SELECT n FROM db.people", "SELECT count(*) FROM db.people", 'SELECT * FROM db."people$files"'):
                     with pytest.raises(QueryFailed, match=reason):

@@ -104,8 +104,7 @@ pub(crate) async fn serve(
             }
             // The origin responded to a range request, but the client requested a part.
             OpenAnswer::PassOn(_) if part.is_some() => Served::Relay,
-            // The node's request omitted the client's conditions, which some origins evaluate before they look for the
-            // object.
+            // The node's request omitted the client's conditions, which some origins evaluate before the lookup.
             OpenAnswer::PassOn(answer) if depends_on_conditions(&answer, request) => Served::Relay,
             OpenAnswer::PassOn(answer) => {
                 Served::Done(relay::pass_on(shard, client, request, answer).await)
@@ -113,26 +112,25 @@ pub(crate) async fn serve(
             OpenAnswer::Failed(error) => Served::Unavailable(error),
             OpenAnswer::Relay | OpenAnswer::Pending => Served::Relay,
         };
-        match served {
+        let error = match served {
             Served::Done(next) => return next,
-            Served::VersionGone => {}
+            Served::VersionGone => continue,
             // A relay would double the load on the origin.
             Served::Throttled if shard.origin.of(name.bucket).is_heavily_throttled(name) => {
-                let error = S3Error::new(Code::SlowDown);
-                return answer::fail(shard, client, request, &error, request.next(shard)).await;
+                S3Error::new(Code::SlowDown)
             }
             Served::Relay | Served::Throttled => break,
             Served::Unavailable(error) => {
                 let (error, failure) = answer::origin_failure(&error);
                 shard.counters.failure(failure);
-                return answer::fail(shard, client, request, &error, request.next(shard)).await;
+                error
             }
             Served::Busy => {
                 shard.counters.failure(Failure::Overloaded);
-                let error = S3Error::new(Code::SlowDown);
-                return answer::fail(shard, client, request, &error, request.next(shard)).await;
+                S3Error::new(Code::SlowDown)
             }
-        }
+        };
+        return answer::fail(shard, client, request, &error, request.next(shard)).await;
     }
     relay::relay(shard, client, request).await
 }
