@@ -3,6 +3,7 @@
 import argparse
 import concurrent.futures
 import contextlib
+import math
 import pathlib
 import random
 import resource
@@ -41,7 +42,8 @@ class TargetsReport(Report):
     """Opens with the verdict on each target, and lists the worst gaps first."""
 
     def finish(self, suite: str, arguments: argparse.Namespace) -> None:
-        self.ratios.sort(key=lambda ratio: ratio.value / ratio.aim, reverse=True)
+        # A part that failed comes first.
+        self.ratios.sort(key=lambda it: it.value / it.aim if it.value is not None and it.aim else math.inf, reverse=True)
         super().finish(suite, arguments)
 
     def tables(self) -> str:
