@@ -143,7 +143,8 @@ def test_a_revalidated_read_saves_its_bytes_but_not_its_request(tmp_path: pathli
 
 
 def test_the_doctor_does_not_blame_eviction_for_a_loss_on_revalidated_hits(tmp_path: pathlib.Path) -> None:
-    lookups, gap_bytes = 400, 200_000
+    # A miss at the start of a block takes a whole sector, which makes the loss large enough.
+    lookups, gap_bytes = 400, 2 << 20
     with MonitoredNode(tmp_path, ALWAYS_REVALIDATE) as node:
         with store(tmp_path, "t/data/a.bin").open("wb") as file:
             file.truncate(lookups * gap_bytes)
