@@ -135,7 +135,6 @@ pub async fn serve(shard: Rc<Shard>, mut queue: TableIndexQueue) {
 }
 
 /// Makes the next read of an object revalidate at the origin, even if it is immutable.
-#[cold]
 pub(crate) async fn revalidate_next_read(shard: &Rc<Shard>, name: NameRef<'_>) {
     retire(shard, vec![(name.bucket.into(), name.key.into())], true).await;
 }

@@ -34,7 +34,6 @@ use crate::metrics::{Failure, Tier};
 use crate::object::identity::NameRef;
 use crate::object::mapping::{Mapping, Part, PartAsked};
 use crate::object::naming::root_shown_by;
-use crate::port::table_index;
 use crate::s3::client::Client;
 use crate::s3::request::{Next, Request};
 use crate::s3::{answer, relay};
@@ -77,6 +76,7 @@ pub(crate) async fn serve(
     if request.sender.grant.signer.identity().is_none()
         || range == RangeForm::Other
         || (is_ranged && !body)
+        || request.head.demands_revalidation()
     {
         return relay::relay(shard, client, request).await;
     }
@@ -88,9 +88,6 @@ pub(crate) async fn serve(
             None => return relay::relay(shard, client, request).await,
         },
     };
-    if request.head.demands_revalidation() {
-        Box::pin(table_index::revalidate_next_read(shard, name)).await;
-    }
     let part = part.as_deref();
     let want = want_of(request, (body, range), part);
     let with_terms = request.classified.has_terms.then(|| request.signer(shard));

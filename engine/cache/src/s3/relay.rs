@@ -30,9 +30,11 @@ use tokio::sync::Notify;
 use crate::call::{Stage, WriteId};
 use crate::home::invalidate::{self, Touched, Write};
 use crate::home::persist::NotDurable;
+use crate::home::residency;
 use crate::mutation::Mutation;
 use crate::object::epoch::Moment;
-use crate::object::mapping::Part;
+use crate::object::mapping::{EMPTY_ETAG, Part};
+use crate::port::table_index;
 use crate::s3::answer;
 use crate::s3::buffers::{self, BODY_WINDOW_BYTES, NoBuffers, OfShare, Reserved};
 use crate::s3::client::Client;
@@ -118,6 +120,7 @@ async fn relay_with(
     settle::settle(shard, &write, &outcome, kept).await;
     let object = capture.finish(shard, outcome.response()).await;
     forget_refused(shard, request, &outcome).await;
+    forget_replaced(shard, request, &outcome).await;
     learn_part(shard, request, &outcome);
     let mut list_room = bucket_list::ListRoom::new(memory);
     let outcome = outcome
@@ -230,6 +233,26 @@ async fn forget_refused(shard: &Rc<Shard>, request: &Request<'_>, outcome: &Outc
             let read = Write { id: WriteId(request.id.0), touched: Touched::Key(name) };
             invalidate::announce(shard, &read, Stage::Settled).await;
         }
+    }
+}
+
+/// After a read that demanded a revalidation, keeps later reads from getting another version than the origin's. An
+/// object that is unchanged, or about which the origin has said nothing, can still be served in an outage.
+async fn forget_replaced(shard: &Rc<Shard>, request: &Request<'_>, outcome: &Outcome) {
+    let is_demanded = request.head.demands_revalidation()
+        && matches!(request.classified.operation, Operation::GetObject | Operation::HeadObject);
+    let (true, Some(name), Outcome::Answered(Ok(answer))) = (is_demanded, request.name(), outcome)
+    else {
+        return;
+    };
+    if answer.status >= 400 {
+        return;
+    }
+    let etag = answer.headers.get(http::header::ETAG).filter(|it| *it != EMPTY_ETAG);
+    let cached = residency::peek(shard, name.to_name()).await;
+    // Without a mapping here, the owner node may have one.
+    if cached.zip(etag).is_none_or(|(cached, etag)| *etag != *cached.etag) {
+        table_index::revalidate_next_read(shard, name).await;
     }
 }
 

@@ -136,9 +136,14 @@ fn a_client_can_demand_a_revalidation(ring: RingBody) {
     let read_with = |value| node.client().get(&path, &[("cache-control", value)]).text();
     assert_eq!(read(&node, DECLARED), "old");
     assert_eq!(read_with("max-age=0"), "old");
+    origin.refuse_reads(Some(500));
+    assert!(node.client().get(&path, &[("cache-control", "max-age=0")]).status >= 500);
+    assert_eq!(read(&node, DECLARED), "old", "other clients are served in the outage");
+    origin.refuse_reads(None);
     origin.place(&path, b"newer");
-    assert_eq!(read_with("no-cache"), "old", "the file is immutable again");
-    assert_eq!(read_with("max-age=0"), "newer");
+    assert_eq!(read_with("no-cache"), "old");
+    eventually("the origin is trusted again", || read_with("max-age=0") == "newer");
+    assert_eq!(read(&node, DECLARED), "newer");
     let reads = origin.reads(&path);
     assert_eq!(read(&node, DECLARED), "newer");
     assert_eq!(origin.reads(&path), reads);
