@@ -496,7 +496,7 @@ impl Control {
 impl Drop for Control {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
+            nilas_service::runtime::abandon(runtime);
         }
     }
 }

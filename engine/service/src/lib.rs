@@ -7,6 +7,7 @@ pub mod balance;
 pub mod disks;
 pub mod exposition;
 pub mod memory;
+pub mod runtime;
 pub mod settings;
 pub mod sizing;
 pub mod systemd;

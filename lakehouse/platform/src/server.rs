@@ -62,7 +62,7 @@ fn start(startup: Startup) -> Result<(), Failure> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
     let runtime = Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
     let served = runtime.block_on(serve(startup, platform, certificates, socket));
-    runtime.shutdown_background();
+    nilas_service::runtime::abandon(runtime);
     served
 }
 

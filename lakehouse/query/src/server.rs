@@ -89,7 +89,7 @@ fn start(startup: Startup) -> Result<(), Failure> {
         return Err(renewal::execute(Some(socket)));
     }
     drop(watchdog);
-    listeners.shutdown_background();
+    nilas_service::runtime::abandon(listeners);
     // Long enough for abandoned queries to delete their spill files.
     workers.shutdown_timeout(dispatch::GRACE);
     served.map(drop)

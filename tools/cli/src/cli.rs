@@ -236,7 +236,7 @@ pub(crate) fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> 
     let runtime = runtime()?;
     let result = runtime.block_on(command);
     // A read of standard input may never return.
-    runtime.shutdown_background();
+    nilas_service::runtime::abandon(runtime);
     result
 }
 

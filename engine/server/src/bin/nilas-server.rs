@@ -90,7 +90,7 @@ fn serve(mut config: Config, inputs: Inputs, kept: KeptListeners) -> Result<Exit
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let served = runtime.block_on(live(config, report, kept, inputs, log));
     // An admin connection that is still open is not waited for.
-    runtime.shutdown_background();
+    nilas_service::runtime::abandon(runtime);
     served
 }
 

@@ -80,7 +80,7 @@ fn check_catalogs<W: Write>(config: &Config, page: &mut W) -> io::Result<bool> {
             catalog::find_unmatched(&config.catalogs, &config.tables.rules, RESPONSE_TIME_MAX);
         write_findings(page, &runtime.block_on(unmatched))?;
     }
-    runtime.shutdown_background();
+    nilas_service::runtime::abandon(runtime);
     Ok(all_answer)
 }
 
@@ -119,6 +119,6 @@ fn probe_origin(config: &Config) -> Result<(String, Vec<Finding>), String> {
         }
     });
     // What is still open at the origin is not waited for.
-    runtime.shutdown_background();
+    nilas_service::runtime::abandon(runtime);
     answer
 }
