@@ -40,6 +40,18 @@ impl Store {
         }
     }
 
+    /// Ends a block's protection, and hands it to the policy as if it were new. Use it for data whose readers have moved
+    /// on, which would otherwise look as hot as the data that they still read.
+    pub fn forget_reads(&mut self, id: BlockId) {
+        self.release(id);
+        let Some(number) = self.index.find(id) else { return };
+        let block = self.index.get_mut(number);
+        let Some(place) = block.place else { return };
+        let policy = self.eviction.of(block);
+        policy.remove(place);
+        block.place = Some(policy.insert(id, block.extents.held_bytes(self.geometry.sector_bytes)));
+    }
+
     /// Marks a block for eviction ahead of the policy's victims, unless it is read before room is needed. Ends its pin.
     pub fn demote(&mut self, id: BlockId) {
         self.unpin(id);

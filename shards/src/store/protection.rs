@@ -28,7 +28,7 @@ impl Store {
     }
 
     /// Ends a block's protection if that is a pin.
-    pub fn unpin(&mut self, id: BlockId) {
+    pub(super) fn unpin(&mut self, id: BlockId) {
         if self.protections.is_pinned(id) {
             self.release(id);
         }

@@ -544,3 +544,22 @@ fn a_demoted_block_leaves_first_under_every_policy_unless_it_is_read_again() {
         assert_eq!((0..5).filter(is_gone).collect::<Vec<_>>(), [2], "{kind:?}");
     }
 }
+
+#[test]
+fn a_prefetch_displaces_the_blocks_whose_reads_were_forgotten_before_those_that_are_as_hot() {
+    let mut store = store(12);
+    for index in (0..8).chain(100..130) {
+        fill(&mut store, index, range(0, BLOCK));
+        store.credit(id(index), if index < 8 { 10 } else { 0 });
+    }
+    (4..8).for_each(|index| store.forget_reads(id(index)));
+    let is_held = |store: &Store, index| !store.pieces(id(index), range(0, 1)).is_empty();
+    assert!((0..8).all(|index| is_held(&store, index)), "they stay while there is room");
+    for index in 200..205 {
+        let mut permit = store.begin_fill(id(index), range(0, BLOCK)).expect("there is room");
+        store.protect(id(index), range(0, BLOCK), Protection::Warmed, 0);
+        store.append(&mut permit, &content(index, range(0, BLOCK)));
+        store.end_fill(permit);
+    }
+    assert!((0..4).all(|index| is_held(&store, index)));
+}

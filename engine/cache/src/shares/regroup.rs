@@ -68,8 +68,7 @@ pub(super) async fn all(shard: &Shard, have_changed: bool) -> bool {
     }
 }
 
-/// Returns the pinned blocks of an object to the eviction policies. On the device, all its blocks start again as
-/// unread.
+/// Ends the pins of an object. All its blocks start again as unread, in memory and on the device.
 pub(crate) async fn unpin(shard: &Shard, name: Arc<ObjectName>) {
     if let Some(mapping) = residency::peek(shard, name).await {
         send(shard, vec![(mapping, Change::Unpin)]).await;
@@ -128,7 +127,7 @@ fn apply_to_block(
 ) {
     let (id, areas) = (mapping.block(index), shard.owner.disk.as_ref().map(|disk| disk.of(class)));
     let Change::MoveTo(share) = change else {
-        shard.owner.stores.borrow_mut().of(class).unpin(id);
+        shard.owner.stores.borrow_mut().of(class).forget_reads(id);
         return areas.iter().for_each(|areas| areas.release(id));
     };
     let has_moved = shard.owner.stores.borrow_mut().of(class).set_share(id, share);

@@ -27,7 +27,7 @@ impl Drop for Ageing {
 impl Prefetcher {
     /// Demotes files after a wait, but for those that a rollback has made current again.
     ///
-    /// The device forgets their reads at once. Otherwise it would treat them as hot, like the table's current files, and
+    /// The cache forgets their reads at once. Otherwise it would treat them as hot, like the table's current files, and
     /// evict from both to make room for their replacements.
     async fn demote(self, id: TableId, files: Vec<FileRef>, wait: Duration) {
         for file in &files {
