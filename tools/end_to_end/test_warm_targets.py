@@ -1,6 +1,5 @@
 """The counted targets of the prefetch after commits hold in a full cache: in memory and with a device, on one node and
-on three. The columns of each new file are prefetched once. Its end may be fetched once for each member, if the members
-learn of the commit at different times."""
+on three. Each new file is prefetched once, although the members learn of the commit at different times."""
 
 import contextlib
 import itertools
@@ -156,7 +155,7 @@ def test_the_first_query_after_each_kind_of_commit_finds_its_columns_which_were_
         for file in added:
             requested = sorted(lake.origin.requested[path_of(file)], key=lambda it: it.start)
             parts = [it for it in requested if it.stop < file.size_bytes]
-            assert len(requested) - len(parts) <= len(lake.nodes), (operation, requested)
+            assert len(requested) - len(parts) == 1, (operation, requested)
             assert all(one.stop <= other.start for one, other in itertools.pairwise(parts)), (operation, parts)
 
     check("append", lake.files(1, day=2))
@@ -175,7 +174,7 @@ def test_a_hundred_commits_between_two_queries_cost_at_most_three_queries(lake):
     # Every file's footer is warmed, like the table's other metadata.
     prefetched = [it for it in unread if lake.fetched_bytes([it]) >= lake.hot_bytes]
     others = [lake.origin.requested[path_of(it)] for it in unread if it not in prefetched]
-    assert [it for it in others if sum(map(len, it)) > len(lake.nodes) * FOOTER_BYTES_MAX] == []
+    assert [it for it in others if sum(map(len, it)) > FOOTER_BYTES_MAX] == []
     assert 2 * query_bytes < lake.fetched_bytes(prefetched) <= UNREAD_QUERIES_MAX * query_bytes
     lake.query()
     lake.commit("overwrite", new := lake.files(1, day=1), lake.live[:1])

@@ -105,11 +105,12 @@ pub(super) fn join_flight(shard: &Rc<Shard>, delivered: Delivered<Call>) -> Opti
         flight.waiters.borrow_mut().push(delivered);
         return Some(Rc::clone(flight));
     }
-    // A client asked for the file before its table listed it. Warming and prefetch would fetch the same bytes again.
+    // A client or a peer's warming asked for the file before this node saw it listed. Further warming and prefetch would
+    // fetch the same bytes again.
     if let Some(flight) = listed.as_ref().filter(|it| !it.is_shared && it.want.body)
-        && shares
         && call.want.is_own
-        && shard.home.judge.borrow().is_vouched(name)
+        && ((shares && shard.home.judge.borrow().is_vouched(name))
+            || (flight.want.is_own && flight.want.range == call.want.range))
     {
         flight.followers.borrow_mut().push(delivered);
         return None;
