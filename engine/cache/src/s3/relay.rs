@@ -119,8 +119,7 @@ async fn relay_with(
     let kept = (capture.buffer.take().zip(began), &request.signer(shard));
     settle::settle(shard, &write, &outcome, kept).await;
     let object = capture.finish(shard, outcome.response()).await;
-    forget_refused(shard, request, &outcome).await;
-    forget_replaced(shard, request, &outcome).await;
+    forget_outdated(shard, request, &outcome).await;
     learn_part(shard, request, &outcome);
     let mut list_room = bucket_list::ListRoom::new(memory);
     let outcome = outcome
@@ -211,15 +210,24 @@ const LISTING_BYTES: u64 = buffers::SMALL_BYTES_MAX;
 /// The memory reserved for a response that contains neither an object nor a listing.
 const SMALL_RESPONSE_BYTES: u64 = 16 << 10;
 
-/// If the origin denied a read or no longer has the object, invalidates the cached state, so that later reads are not
-/// served from it.
-async fn forget_refused(shard: &Rc<Shard>, request: &Request<'_>, outcome: &Outcome) {
+/// Keeps later reads from being served from the cache, if the origin has denied this read, no longer has the object, or
+/// has shown another version to a read that demanded a revalidation.
+async fn forget_outdated(shard: &Rc<Shard>, request: &Request<'_>, outcome: &Outcome) {
     let is_read =
         matches!(request.classified.operation, Operation::GetObject | Operation::HeadObject);
     let (true, Some(name), Outcome::Answered(Ok(answer))) = (is_read, request.name(), outcome)
     else {
         return;
     };
+    if answer.status < 400 && request.head.demands_revalidation() {
+        let etag = answer.headers.get(http::header::ETAG).filter(|it| *it != EMPTY_ETAG);
+        let cached = residency::peek(shard, name.to_name()).await;
+        // An unchanged object can still be served in an outage. Without a mapping here, the owner node may have one.
+        if cached.zip(etag).is_none_or(|(cached, etag)| *etag != *cached.etag) {
+            table_index::revalidate_next_read(shard, name).await;
+        }
+        return;
+    }
     // A 400 without a code may be the client's own mistake if the request is an unusual one.
     let is_unclear = answer.status == 400 && answer.error_code().is_none();
     let is_denied = answer.is_denied() && !(is_unclear && request.classified.kind == Kind::Relayed);
@@ -233,26 +241,6 @@ async fn forget_refused(shard: &Rc<Shard>, request: &Request<'_>, outcome: &Outc
             let read = Write { id: WriteId(request.id.0), touched: Touched::Key(name) };
             invalidate::announce(shard, &read, Stage::Settled).await;
         }
-    }
-}
-
-/// After a read that demanded a revalidation, keeps later reads from getting another version than the origin's. An
-/// object that is unchanged, or about which the origin has said nothing, can still be served in an outage.
-async fn forget_replaced(shard: &Rc<Shard>, request: &Request<'_>, outcome: &Outcome) {
-    let is_demanded = request.head.demands_revalidation()
-        && matches!(request.classified.operation, Operation::GetObject | Operation::HeadObject);
-    let (true, Some(name), Outcome::Answered(Ok(answer))) = (is_demanded, request.name(), outcome)
-    else {
-        return;
-    };
-    if answer.status >= 400 {
-        return;
-    }
-    let etag = answer.headers.get(http::header::ETAG).filter(|it| *it != EMPTY_ETAG);
-    let cached = residency::peek(shard, name.to_name()).await;
-    // Without a mapping here, the owner node may have one.
-    if cached.zip(etag).is_none_or(|(cached, etag)| *etag != *cached.etag) {
-        table_index::revalidate_next_read(shard, name).await;
     }
 }
 

@@ -29,7 +29,7 @@ pub(crate) fn between(before: &[FileTask], after: &[FileTask]) -> Result<Vec<Par
             )));
         }
         let new = unmatched.get_mut(path).and_then(|tasks| {
-            let index = tasks.iter().position(|new| has_same_rows(&old.data, &new.data))?;
+            let index = tasks.iter().position(|new| is_same_partition(&old.data, &new.data))?;
             Some(tasks.remove(index))
         });
         let Some(new) = new else {
@@ -61,7 +61,7 @@ fn may_replace(old: &LiveFile, new: &LiveFile) -> bool {
 }
 
 /// Compares two entries of one file. The partition supplies the values of identity columns that the file lacks.
-fn has_same_rows(old: &LiveFile, new: &LiveFile) -> bool {
+fn is_same_partition(old: &LiveFile, new: &LiveFile) -> bool {
     old.spec_id == new.spec_id
         && old.entry.data_file().partition() == new.entry.data_file().partition()
 }
