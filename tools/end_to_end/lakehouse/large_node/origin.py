@@ -38,7 +38,7 @@ class Origin(socketserver.ThreadingTCPServer):
         self.latency_seconds = 0.0
         self.responding = threading.Event()
         self.responding.set()
-        # The range of each GET, from the moment that it arrives.
+        # The range of each GET that gets a body, from the moment that it arrives.
         self.requested: dict[str, list[range]] = collections.defaultdict(list)
         self.discarded_sizes: list[int] = []
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
@@ -81,6 +81,9 @@ class Connection(socketserver.StreamRequestHandler):
                 path, headers = urllib.parse.unquote(path), self._headers()
                 if method == "PUT":
                     self._put(path, headers)
+                elif path in self.server.objects and headers.get("if-none-match") == f'"{etag(path)}"':
+                    self._wait()
+                    self._respond("304 Not Modified", 0, object_headers(path))
                 elif path in self.server.objects:
                     self._read(method, path, headers.get("range"))
                 elif "list-type" in query:
