@@ -97,7 +97,7 @@ def scripted(origin):
 
 @pytest.fixture(scope="module")
 def process(query, scripted):
-    clients = [{"access_key": NARROW[0], "secret_key": NARROW[1], "prefixes": [f"{scripted.folder}/mine"]}]
+    clients = [{"access_key": NARROW[0], "secret_key": NARROW[1], "prefixes": [f"{scripted.folder}/mine*"]}]
     keys = {"query.storage_key": query.access_key}
     with query.start(keys, clients=clients, catalogs=[scripted.item()]) as process:
         yield process

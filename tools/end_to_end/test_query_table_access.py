@@ -39,7 +39,7 @@ def scripted(origin):
 def process(query, scripted):
     """`narrow` covers the tables whose names begin with `mine`, and `sibling` only part of such a table's folder."""
     clients = [
-        client("narrow", mode="read_only", prefixes=[f"{scripted.folder}/mine"]),
+        client("narrow", mode="read_only", prefixes=[f"{scripted.folder}/mine*"]),
         client("sibling", prefixes=[f"{scripted.folder}/mine/data/"]),
         client("elsewhere", buckets=["another"]),
     ]
@@ -172,7 +172,7 @@ def test_changes_need_the_mode_and_a_scope_that_covers_the_table(query):
     clients = [
         client("reader", mode="read_only"),
         client("writer", mode="read_write"),
-        client("owner", prefixes=[f"{namespace}/mine"]),
+        client("owner", prefixes=[f"{namespace}/mine*"]),
     ]
     with query.start(clients=clients) as process:
 

@@ -280,7 +280,7 @@ def test_a_cached_graph_is_refused_to_callers_who_cannot_read_its_table_or_files
         catalog.create("mine", 1)
         secret = catalog.append("theirs", catalog.create("theirs", 2), 42)
         catalog.commit("mine_too", catalog.create("mine_too", 1), secret)
-        client = {"access_key": narrow[0], "secret_key": narrow[1], "prefixes": [f"{catalog.folder}/mine"]}
+        client = {"access_key": narrow[0], "secret_key": narrow[1], "prefixes": [f"{catalog.folder}/mine*"]}
         with query.start({"query.storage_key": query.access_key}, clients=[client], catalogs=[catalog.item()]) as process:
             cases = {"neighbors": {"nodes": 42}, "hops": {"nodes": 42, "hops": 1}, "paths": {"from": 42, "to": 42}}
             for call, (kind, own) in itertools.product([over_http, in_sql], cases.items()):

@@ -102,7 +102,7 @@ fn read_one(item: &Item<'_>, inputs: &Inputs) -> Result<ClientCredential, Config
     let scope = Scope {
         mode: item.read::<Option<_>>(credentials::mode).unwrap_or(Mode::Admin),
         buckets: item.read::<Option<_>>(credentials::buckets).unwrap_or_default(),
-        prefixes: item.read::<Option<_>>(credentials::prefixes).unwrap_or_default(),
+        prefixes: key_starts(item.read::<Option<_>>(credentials::prefixes).unwrap_or_default()),
     };
     let limits = LimitNumbers {
         requests_per_second_max: item.read(credentials::requests_per_second_max),
@@ -110,6 +110,20 @@ fn read_one(item: &Item<'_>, inputs: &Inputs) -> Result<ClientCredential, Config
         requests_in_flight_max: item.read(credentials::requests_in_flight_max),
     };
     Ok(ClientCredential { access_key, secret_key, origin_key: origin_key(item)?, scope, limits })
+}
+
+/// The literal starts of keys that `prefixes` stand for. A prefix names a folder unless it ends with `*`, so that `team`
+/// does not open `team-hr/`.
+fn key_starts(prefixes: Vec<String>) -> Vec<String> {
+    if prefixes.iter().any(|prefix| prefix == "*") {
+        return Vec::new();
+    }
+    let start = |prefix: String| match prefix.strip_suffix('*') {
+        Some(start) => start.to_owned(),
+        None if prefix.ends_with('/') => prefix,
+        None => prefix + "/",
+    };
+    prefixes.into_iter().map(start).collect()
 }
 
 /// The origin's key of an item, both halves or none.

@@ -167,12 +167,12 @@ fn catalog_table_flaw(text: &str, catalogs: &[String]) -> Option<Flaw> {
     flaw("cannot match a table of any configured catalog", cure)
 }
 
-/// Key prefixes are compared literally, so these forms grant nothing that their author meant.
+/// Apart from a final `*`, key prefixes are compared literally, so these forms grant nothing that their author meant.
 pub(super) fn prefix_flaw(text: &str) -> Option<Flaw> {
     let is_flawed = text.starts_with('/')
-        || text.ends_with('*')
+        || text.strip_suffix('*').unwrap_or(text).contains('*')
         || text == "[]"
         || without_scheme(text) != text;
-    let cure = "write the start of the key without a bucket, leading slash or wildcard, such as tables/orders/";
+    let cure = "write a folder without a bucket or leading slash, such as tables/orders/; a * is allowed only at the end";
     flaw("is compared literally with the start of each key", cure).filter(|_| is_flawed)
 }

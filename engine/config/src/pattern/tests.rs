@@ -96,12 +96,26 @@ fn other_flawed_patterns_keep_their_meaning_and_get_a_warning() {
         assert!(warning.to_string().contains(expected), "{warning}");
     }
     for (key, written) in [
-        ("credentials.prefixes", "events/*"),
+        ("credentials.prefixes", "events/**"),
         ("credentials.prefixes", "/events"),
         ("cache.immutable_globs", "['lake/**.{a,b}']"),
         ("tables.warm", "false"),
     ] {
         assert_eq!(with(key, written).unwrap().warnings.len(), 1, "{key}");
+    }
+}
+
+#[test]
+fn a_prefix_ends_at_a_slash_unless_it_ends_with_a_star() {
+    for (written, expected) in [
+        ("team", &["team/"][..]),
+        ("team/,a/b", &["team/", "a/b/"]),
+        ("team*,events/*", &["team", "events/"]),
+        ("team,*", &[]),
+    ] {
+        let config = with("credentials.prefixes", written).expect(written);
+        assert_eq!(config.credentials[0].scope.prefixes, expected, "{written}");
+        assert_eq!(config.warnings, [], "{written}");
     }
 }
 

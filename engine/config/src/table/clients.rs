@@ -29,7 +29,8 @@ section! {
         buckets = key(Kind::Globs, None,
             "Buckets that this credential may access, as names or patterns. If empty, all buckets.");
         prefixes = key(Kind::Prefixes, None,
-            "Key prefixes that this credential may access, without wildcards. If empty, all keys.");
+            "Folders that this credential may access: team means team/. With a final *, all keys that start with the rest. \
+             If empty, all keys.");
         requests_per_second_max = key(Kind::Count { min: 1, max: 1_000_000_000 }, None,
             "Maximum requests per second; further requests get SlowDown.");
         bytes_per_second_max = key(Kind::Size { min: KIB, max: 1 << 50 }, None,

@@ -125,7 +125,7 @@ impl Scope {
             |separators: &[char]| as_path(key, separators).is_some_and(|it| covers(&it));
         (covers(key) && (!climbs(key) || covers_as_path(&['/']) && covers_as_path(&['/', '\\'])))
             .then_some(())
-            .ok_or_else(|| refusal("The scope of this access key does not cover this key."))
+            .ok_or_else(|| refusal(KEY_NOT_COVERED))
     }
 
     /// A listing must ask for no more than one of the prefixes; the body of a list of deletes is
@@ -155,12 +155,14 @@ impl Scope {
     }
 }
 
+const KEY_NOT_COVERED: &str = "The scope of this access key does not cover this key. Add its folder \
+    to the access key's prefixes; a prefix ends at a slash unless it ends with *.";
 const BAD_SOURCE: &str =
     "The source of the copy or rename cannot be checked against the scope of this access key.";
 pub(super) const UNREADABLE_LIST: &str = "The keys in this request cannot be parsed, so they cannot be \
     checked against the scope of this access key.";
-const WIDE_LISTING: &str =
-    "The scope of this access key covers prefixes: a listing must set its prefix to one of them.";
+const WIDE_LISTING: &str = "The scope of this access key covers prefixes: a listing must set its \
+    prefix to one of them, with a final slash unless that one ends with *.";
 
 /// Whether a key has a `..` segment, by which it leaves its folder at an origin that treats keys as paths.
 pub(super) fn climbs(key: &str) -> bool {

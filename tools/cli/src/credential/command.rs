@@ -60,7 +60,7 @@ struct CreateArguments {
     /// Allow only buckets that match; repeatable
     #[arg(long, value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
     bucket: Vec<String>,
-    /// Allow only keys with this prefix; repeatable
+    /// Allow only this folder, or with a final * all keys that start so; repeatable
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     prefix: Vec<String>,
     /// Request rate limit
