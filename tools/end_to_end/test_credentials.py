@@ -173,7 +173,7 @@ def test_a_file_that_others_can_read_is_warned_about(served, roster):
 
 
 def test_refusals_and_changes_of_buckets_are_recorded(served, roster):
-    keys = roster.change("create", "--access-key=recorded")
+    keys = roster.change("create", "--access-key=recorded", "--mode=admin")
     soon(lambda: read(served, keys), "")
     client = endpoint(served, keys).boto3()
     client.create_bucket(Bucket="credentials-recorded")

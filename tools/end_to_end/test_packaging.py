@@ -84,7 +84,7 @@ dpkg --install /nilas.deb
 test "$(systemctl is-active nilas)" = inactive
 test -s /usr/share/man/man1/nilas.1.gz -a -s /usr/share/bash-completion/completions/nilas
 sed -i s/10GiB/256MiB/ /etc/nilas/nilas.toml
-user=$(nilas credential create --file /etc/nilas/credentials.toml --json | jq -r '.access_key + ":" + .secret_key')
+user=$(nilas credential create --mode admin --file /etc/nilas/credentials.toml --json | jq -r '.access_key + ":" + .secret_key')
 s3() { curl -sS --fail-with-body --aws-sigv4 aws:amz:us-east-1:s3 -u "$user" -H x-amz-content-sha256:UNSIGNED-PAYLOAD "$@"; }
 stats() { curl -sS 127.0.0.1:9001/admin/stats | jq -e "$1"; }
 systemctl enable --now nilas

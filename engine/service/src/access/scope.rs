@@ -189,7 +189,10 @@ pub(super) fn refusal(because: &'static str) -> S3Error {
 fn mode_sentence(needed: Mode) -> &'static str {
     match needed {
         Mode::ReadOnly | Mode::ReadWrite => "This access key may only read.",
-        Mode::Admin => "This access key may not view or change buckets and their settings.",
+        Mode::Admin => {
+            "This access key may not view or change buckets and their settings. Use one with the \
+             mode admin."
+        }
     }
 }
 

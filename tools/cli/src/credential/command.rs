@@ -55,8 +55,8 @@ struct CreateArguments {
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     access_key: Option<String>,
     /// Permissions
-    #[arg(long, value_parser = ["read_only", "read_write", "admin"])]
-    mode: Option<String>,
+    #[arg(long, value_parser = ["read_only", "read_write", "admin"], default_value = "read_write")]
+    mode: String,
     /// Allow only buckets that match; repeatable
     #[arg(long, value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
     bucket: Vec<String>,
@@ -151,7 +151,7 @@ impl CreateArguments {
         let origin_secret = self.origin_secret_key_file.as_deref().map(secret_in).transpose()?;
         Ok(NewItem {
             access_key: self.access_key.clone(),
-            mode: self.mode.clone(),
+            mode: Some(self.mode.clone()),
             buckets: self.bucket.clone(),
             prefixes: self.prefix.clone(),
             requests_per_second_max: self.requests_per_second,

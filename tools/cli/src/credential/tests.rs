@@ -95,6 +95,15 @@ fn a_new_file_is_its_owners_and_holds_what_was_asked_for() {
 }
 
 #[test]
+fn a_new_key_is_read_write_and_a_stored_one_without_a_mode_is_admin() {
+    let (file, _folder) = file(COMMENTED);
+    run(&file, &["create"]).expect("it is made");
+    let found = read_credentials_file(file.path(), &mut Vec::new()).expect("a node can use it");
+    let modes: Vec<Mode> = found.iter().map(|it| it.scope.mode).collect();
+    assert_eq!(modes, [Mode::Admin, Mode::Admin, Mode::ReadWrite]);
+}
+
+#[test]
 fn comments_and_order_stay_through_every_change() {
     let (file, _folder) = file(COMMENTED);
     create(&file, "carol").expect("it is made");
