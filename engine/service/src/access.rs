@@ -1,6 +1,7 @@
 //! Clients' credentials: `roster` has those in force, and `door` replaces them while a process runs.
 //! `scope` and `limits` restrict what each may do. Short-lived ones are in `session` and `scoped`.
 
+mod acl;
 mod door;
 mod exchange;
 mod limits;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use nilas_base::{HashMap, Monotonic};
 use nilas_net::form::FormHead;
 use nilas_net::head::RequestHead;
-use nilas_net::operation::Classified;
+use nilas_net::operation::{Classified, Kind};
 use nilas_net::sigv4::{Credential, Credentials};
 use nilas_net::target::Target;
 use nilas_net::{Code, S3Error};
@@ -14,7 +14,7 @@ use nilas_origin::Signer;
 
 use super::scope::refusal;
 use super::system::SYSTEM_OBJECT;
-use super::{Account, KeysInBody, Limits, Mode, Scope, ScopedSession, SystemFolders, VendedTable};
+use super::{Account, KeysInBody, Limits, Mode, Scope, ScopedSession, SystemFolders, VendedTable, acl};
 
 /// What is done with a request that is not signed as this node asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,9 +73,18 @@ impl Grant {
         classified: Classified,
     ) -> Result<(), S3Error> {
         match &self.scoped {
-            Some(session) => session.admits(head, target, classified),
-            None => self.scope.admits(head, target, classified.operation),
+            Some(session) => session.admits(head, target, classified)?,
+            None => self.scope.admits(head, target, classified.operation)?,
         }
+        if classified.kind == Kind::Relayed && !self.may_set_acls() {
+            acl::check_request(head, classified.operation)?;
+        }
+        Ok(())
+    }
+
+    /// The origin decides for a holder with an identity of its own.
+    fn may_set_acls(&self) -> bool {
+        self.scope.mode == Mode::Admin || self.signer != Signer::Node
     }
 
     /// Checks that the holder may change the keys in the body of a request to `bucket`.
@@ -106,6 +115,9 @@ impl Grant {
             None => {
                 let key = form.key();
                 self.scope.admits_form(bucket, key.as_deref())?;
+                if !self.may_set_acls() {
+                    acl::check_form(head, form)?;
+                }
                 self.admits_change(bucket, key.as_deref())
             }
         }
@@ -202,6 +214,7 @@ mod tests {
     use nilas_origin::SigningKey;
 
     use super::*;
+    use crate::access::scoped::tests::admits;
 
     fn grant(access_key: &str, signer: Signer) -> Grant {
         Grant {
@@ -231,6 +244,31 @@ mod tests {
         assert_eq!((found.index, found.secret), (1, "b-secret"));
         assert_eq!(roster.grant(1).signer, key("x"));
         assert!(roster.find("c").is_none());
+    }
+
+    #[test]
+    fn only_an_admin_gives_others_access_with_the_nodes_identity() {
+        let holder = |mode, signer| Grant {
+            scope: Scope { mode, ..Scope::default() },
+            ..grant("a", signer)
+        };
+        for (request, gives_access) in [
+            ("PUT /b/k?acl", true),
+            ("PUT /b/k | X-Amz-Acl: public-read", true),
+            ("PUT /b/k | x-amz-acl: authenticated-read", true),
+            ("PUT /b/k | x-goog-acl: public-read", true),
+            ("PUT /b/k | x-amz-grant-read: id=x", true),
+            ("PUT /b/k?x-amz-%61cl=public-read", true),
+            ("POST /b/k?uploads | x-amz-acl: public-read", true),
+            ("PUT /b/k | x-amz-acl: private", false),
+            ("PUT /b/k | x-amz-acl: bucket-owner-full-control", false),
+            ("PUT /b/k | x-amz-meta-acl: public-read", false),
+            ("GET /b/k?acl", false),
+        ] {
+            assert_eq!(admits(&holder(Mode::ReadWrite, Signer::Node), request), !gives_access, "{request}");
+            assert!(admits(&holder(Mode::Admin, Signer::Node), request), "{request}");
+            assert!(admits(&holder(Mode::ReadWrite, key("own")), request), "{request}");
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 mod request;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use nilas_base::UnixMillis;
 use nilas_origin::SigningKey;

@@ -12,6 +12,7 @@ use nilas_net::target::Target;
 use nilas_net::{S3Error, query};
 
 use super::{ScopedSession, may_escape};
+use crate::access::acl::gives_access;
 use crate::access::scope::{UNREADABLE_LIST, climbs, refusal};
 use crate::access::{KeysInBody, Mode};
 
@@ -34,11 +35,10 @@ const LISTING_PARAMETERS: [&str; 16] = [
     "versions",
 ];
 
-/// Parts of the names of headers that, at some origin, reach another object, give others access, or lock an object.
-const REFUSED_OPTIONS: [&str; 8] = [
+/// Parts of the names of headers that, at some origin, reach another object or lock an object.
+const REFUSED_OPTIONS: [&str; 7] = [
     "bypass-governance",
     "copy-from",
-    "-grant-",
     "method-override",
     "object-lock",
     "rename-source",
@@ -224,10 +224,8 @@ fn check_option(name: &str, value: &[u8]) -> Result<(), S3Error> {
     let is_allowed = if let Some(metadata) = name.strip_prefix("x-amz-meta-") {
         // MinIO unpacks such an upload into keys that the archive names.
         metadata != "snowball-auto-extract"
-    } else if name == "acl" || name.ends_with("-acl") {
-        matches!(value, b"" | b"private" | b"bucket-owner-read" | b"bucket-owner-full-control")
     } else {
-        !name.ends_with("copy-source") && !REFUSED_OPTIONS.iter().any(|part| name.contains(part))
+        !gives_access(&name, value) && !name.ends_with("copy-source") && !REFUSED_OPTIONS.iter().any(|part| name.contains(part))
     };
     if is_allowed { Ok(()) } else { Err(refusal(NOT_AN_OBJECT_OPERATION)) }
 }

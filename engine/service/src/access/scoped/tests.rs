@@ -26,7 +26,7 @@ fn holder(grants: &[(&str, &str, Mode)]) -> Arc<Grant> {
 }
 
 /// `request` is a method and a path, and optionally ` | ` and a header.
-fn admits(grant: &Grant, request: &str) -> bool {
+pub(in crate::access) fn admits(grant: &Grant, request: &str) -> bool {
     let (line, header) = request.split_once(" | ").unwrap_or((request, "accept: */*"));
     let text = format!("{line} HTTP/1.1\r\nHost: h\r\n{header}\r\n\r\n");
     let Ok(Parsed::Whole(head, _)) = parse_head(text.as_bytes()) else { panic!("{request}") };
