@@ -7,14 +7,11 @@ import re
 import pyarrow
 import pyarrow.parquet
 import pytest
-import requests
 from pyiceberg.catalog.rest import RestCatalog
 
 from lakehouse import cli
-from lakehouse.origins import error_code
 from lakehouse.platform import ADMIN, Lake, file_io
-from lakehouse.rest import STATE_KEY, Namespace, refusal, set_properties, succeeded
-from lakehouse.scoped import Scoped
+from lakehouse.rest import Namespace, refusal, set_properties, succeeded
 
 SECRET = "a secret of sufficient length"
 CLIENTS = [
@@ -77,27 +74,7 @@ def test_a_namespace_always_has_room_for_further_tables(lake, space):
     assert succeeded(Namespace(lake.platform, f"{space.name}_later").create("u"))["metadata"]["location"].startswith(f"{own}_later-u-")
 
 
-def test_a_writers_key_only_reads_system_objects(lake):
-    s3, system = Scoped(*WRITER, None).boto3(lake.endpoint.url), Namespace(lake.platform, "nilas_sys")
-    metadata = succeeded(system.create("deployments"))["metadata-location"].removeprefix("s3://lake/")
-    s3.put_object(Bucket="lake", Key="nilas/_nilas.txt")
-    for key in (STATE_KEY, "nilas/_nilas/databases/1/state.json", metadata):
-        target = {"Bucket": "lake", "Key": key}
-        upload = s3.create_multipart_upload(**target)["UploadId"]
-        assert {
-            error_code(s3.put_object, **target),
-            error_code(s3.delete_object, **target),
-            error_code(s3.copy_object, **target, CopySource="lake/nilas/_nilas.txt"),
-            error_code(s3.complete_multipart_upload, **target, UploadId=upload),
-            error_code(s3.delete_objects, Bucket="lake", Delete={"Objects": [{"Key": "other.json"}, {"Key": key}]}),
-        } == {"AccessDenied"}
-        form = s3.generate_presigned_post(**target)
-        assert "mode admin" in requests.post(form["url"], data=form["fields"], files={"file": b"x"}, timeout=60).text
-    assert re.match("403 .*mode admin", refusal(system.commit("deployments", set_properties({"a": "b"}), credential=WRITER)))
-    assert sql(lake, "ALTER TABLE nilas_sys.deployments ADD a INT", WRITER).status == 403
-    vended = Scoped.vended(succeeded(system.request("GET", "tables/deployments", credential=WRITER))).boto3(lake.endpoint.url)
-    assert error_code(vended.delete_object, Bucket="lake", Key=metadata) == "AccessDenied"
-    assert all(client.get_object(Bucket="lake", Key=metadata)["Body"].read() for client in (s3, vended))
+def test_only_the_lakes_admin_names_a_system_table_or_restores_the_catalog(lake):
     succeeded(Namespace(lake.platform, "shop").create("logs"))
     assert rename(lake, "shop.logs", "nilas_sys.logs", COLLEAGUE).status == 403
     assert {lake.platform.request("POST", "/catalog/v1/nilas/restore", credential=key).status for key in (WRITER, COLLEAGUE)} == {403}

@@ -114,7 +114,7 @@ def test_a_platform_pod_serves_the_catalog_through_the_nodes(start_node, origin,
     values["config"]["platform"] = {"access_key": CREDENTIAL["access_key"], "catalog": True, "location": location}
     values["config"]["auth"] = {"session_secret_file": "/etc/nilas/secrets/cluster-secret"}
     objects = render(values, "--set=platform.enabled=true")
-    assert tomllib.loads(objects["ConfigMap/nilas"]["data"]["nilas.toml"])["platform"] == {"location": location}
+    assert tomllib.loads(objects["ConfigMap/nilas"]["data"]["nilas.toml"])["platform"] == {"location": location, "access_key": CREDENTIAL["access_key"]}
     [container] = objects["Deployment/nilas-platform"]["spec"]["template"]["spec"]["containers"]
     contents = {"config": objects["ConfigMap/nilas-platform"]["data"], "secrets": secrets["keys"] | CLUSTER_SECRETS}
     with Host(tmp_path) as pod:

@@ -22,7 +22,9 @@ pub struct CredentialSource {
     auth: AuthConfig,
     /// The key of the node itself at the origin, where it is given outright.
     own_key: Option<(String, String)>,
-    system_folders: Option<SystemFolders>,
+    system_folders: SystemFolders,
+    /// `platform.access_key`.
+    platform_key: Option<String>,
 }
 
 impl CredentialSource {
@@ -34,7 +36,8 @@ impl CredentialSource {
             of_file: config.credentials[own..].to_vec(),
             auth: config.auth.clone(),
             own_key: config.origin.settings.own_key(),
-            system_folders: SystemFolders::of(&config.platform.location),
+            system_folders: system_folders(config),
+            platform_key: config.platform.access_key.clone(),
         }
     }
 
@@ -48,7 +51,7 @@ impl CredentialSource {
     fn roster_after(&self, before: &Roster, of_file: &[ClientCredential]) -> Roster {
         let all = self.configured.iter().chain(of_file);
         let grants = all.map(|one| self.grant(before, one)).collect();
-        Roster::new(grants, self.auth.anonymous, self.auth.sigv2)
+        Roster::new(grants, self.auth.anonymous, self.auth.sigv2, self.system_folders.clone())
     }
 
     fn grant(&self, before: &Roster, credential: &ClientCredential) -> Grant {
@@ -64,33 +67,44 @@ impl CredentialSource {
             _ => Signer::Node,
         };
         let (access_key, secret_key) = (credential.access_key.clone(), &credential.secret_key);
-        let protected =
-            self.system_folders.as_ref().filter(|_| credential.scope.mode < Mode::Admin);
+        let scope = &credential.scope;
+        let is_unrestricted = scope.covers_every_bucket() && scope.covers_every_key();
+        // The platform's own key may be limited to its lake.
+        let is_system_admin = scope.mode == Mode::Admin
+            && (is_unrestricted || self.platform_key.as_ref() == Some(&access_key));
+        let protected = match is_system_admin {
+            true => SystemFolders::default(),
+            false => self.system_folders.within_reach_of(scope),
+        };
         Grant {
             access_key,
             secret_key: secret_key.expose().to_owned(),
             signer,
             is_known_to_origin,
-            scope: credential.scope.clone(),
-            limits: limits_after(before, credential, protected),
+            scope: scope.clone(),
+            limits: limits_after(before, credential),
             scoped: None,
-            protected: protected.cloned(),
+            is_system_admin,
+            protected,
             table: None,
         }
     }
 }
 
-fn limits_after(
-    before: &Roster,
-    credential: &ClientCredential,
-    protected: Option<&SystemFolders>,
-) -> Arc<Limits> {
+fn system_folders(config: &Config) -> SystemFolders {
+    let mut further = Vec::new();
+    further.extend(config.wal.iter().map(|it| format!("{}/{}", it.bucket, it.prefix)));
+    further.extend(config.block.iter().map(|it| format!("{}/{}", it.bucket, it.prefix)));
+    if let Some(write_back) = &config.write_back {
+        let layout = format!("{}/{}", write_back.layout_bucket, write_back.layout_key);
+        further.extend([format!("{layout}.uploads"), layout]);
+    }
+    SystemFolders::new(&config.platform.location, further)
+}
+
+fn limits_after(before: &Roster, credential: &ClientCredential) -> Arc<Limits> {
     match before.find(&credential.access_key).map(|found| before.grant(found.index)) {
-        Some(it)
-            if it.limits.numbers() == credential.limits && it.protected.as_ref() == protected =>
-        {
-            Arc::clone(&it.limits)
-        }
+        Some(it) if it.limits.numbers() == credential.limits => Arc::clone(&it.limits),
         _ => Arc::new(Limits::new(credential.limits)),
     }
 }
@@ -189,7 +203,8 @@ mod tests {
             of_file,
             auth,
             own_key: None,
-            system_folders: None,
+            system_folders: SystemFolders::default(),
+            platform_key: None,
         }
     }
 

@@ -17,7 +17,7 @@ pub use door::{AccessDoor, AccessView};
 pub use exchange::{EXCHANGE_BYTES_MAX, EXCHANGE_QUERY, ExchangeKey, ExchangeRequest};
 pub use limits::{Account, LimitNumbers, Limits};
 pub use roster::{Grant, Roster, Unproven};
-pub use scope::{KeysInBody, Mode, Scope, is_administrative};
+pub use scope::{KeysInBody, Mode, Scope, is_administrative, lists};
 pub(crate) use scoped::ScopeError;
 pub use scoped::{PrefixGrant, ScopedSession, bearer_string, is_scoped_token};
 pub use session::{Session, SessionIssuer, is_issued_token};

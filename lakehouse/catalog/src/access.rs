@@ -53,8 +53,12 @@ pub(crate) fn check_table(
         return Ok(());
     }
     Err(Kind::Forbidden.error(if covers(key, &table.location, Mode::ReadOnly) {
-        let needed = if is_system(name) { "admin" } else { "read_write" };
-        format!("changing the table {name} needs credentials with the mode {needed}")
+        format!("changing the table {name} needs credentials with the mode read_write")
+    } else if is_system(name) {
+        format!(
+            "{name} is a system table; use an access key with the mode admin and without buckets \
+             or prefixes"
+        )
     } else {
         format!("the buckets and prefixes of these credentials do not cover the table {name}")
     }))

@@ -28,10 +28,20 @@ class Scoped:
     def issue(cls, *grants: tuple[str, str, bool], seconds: int = 3600, secret: str = SESSION_SECRET, subject: str = "test") -> Self:
         """Each grant is a bucket, a prefix, and `READ_ONLY` or `READ_WRITE`."""
         key = hmac.digest(secret.encode(), b"scoped:1", "sha256")
-        content = json.dumps([subject, int(time.time() + seconds) * 1000, grants], separators=(",", ":")).encode()
+        return cls._sealed("nilas2.", key, [subject, int(time.time() + seconds) * 1000, grants])
+
+    @classmethod
+    def session(cls, bucket: str) -> Self:
+        """Not scoped credentials, but a session of the catalog proxy that wraps a key for a whole bucket."""
+        fields = {"vended": ["vended", "secret", None], "prefix": [bucket, ""], "expires_at_ms": int(time.time() + 3600) * 1000}
+        return cls._sealed("nilas1.", SESSION_SECRET.encode(), fields)
+
+    @classmethod
+    def _sealed(cls, version: str, key: bytes, fields: object) -> Self:
+        content = json.dumps(fields, separators=(",", ":")).encode()
         session = hmac.digest(key, b"id:" + content, "sha256")
         sealed = ChaCha20Poly1305(hmac.digest(key, b"cipher:" + session, "sha256")).encrypt(bytes(12), content, None)
-        token = "nilas2." + base64.urlsafe_b64encode(session + sealed).decode().rstrip("=")
+        token = version + base64.urlsafe_b64encode(session + sealed).decode().rstrip("=")
         return cls("NILAS" + session[:8].hex().upper(), hmac.digest(key, b"secret:" + session, "sha256").hex(), token)
 
     @classmethod

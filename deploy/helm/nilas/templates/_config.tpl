@@ -80,11 +80,11 @@ cluster:
 {{- end -}}
 {{- if not .Values.persistence.enabled }}{{ $config = omit $config "disk" }}{{ end -}}
 {{- /* With all of [platform], `nilas doctor` and the dashboard would look for that process in their own pod. Nodes need
-its location, to protect the system objects there. */ -}}
+its location and key, to protect the system objects there. */ -}}
 {{- if ne (.process | default "") "platform" -}}
-  {{- $location := ($config.platform).location -}}
+  {{- $shared := pick ($config.platform | default dict) "location" "access_key" -}}
   {{- $config = omit $config "platform" -}}
-  {{- if $location }}{{ $_ := set $config "platform" (dict "location" $location) }}{{ end -}}
+  {{- if $shared }}{{ $_ := set $config "platform" $shared }}{{ end -}}
 {{- end -}}
 {{- range $section, $content := $config -}}
   {{- $isList := kindIs "slice" $content -}}

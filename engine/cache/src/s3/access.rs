@@ -203,6 +203,7 @@ fn left_to_origin(
     };
     let grant = match claimed.and_then(|access_key| roster.find(&access_key).map(|it| it.index)) {
         Some(index) => roster.grant(index).as_sent(),
+        None if signer == Signer::Node => roster.public_reader(),
         None => Grant::left_to_origin(signer),
     };
     Ok(Sender { grant, payload: claimed_payload(head)?, is_form: false, chain: None })

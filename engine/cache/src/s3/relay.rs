@@ -7,7 +7,9 @@
 mod bucket_list;
 mod form;
 mod forward;
+mod list_filter;
 mod location;
+mod object_list;
 mod pass;
 mod settle;
 mod touched;
@@ -122,9 +124,9 @@ async fn relay_with(
     forget_refused(shard, request, &outcome).await;
     forget_replaced(shard, request, &outcome).await;
     learn_part(shard, request, &outcome);
-    let mut list_room = bucket_list::ListRoom::new(memory);
+    let mut list_room = list_filter::ListRoom::new(memory);
     let outcome = outcome
-        .map_answer(|answer| bucket_list::shorten(shard, request, answer, &mut list_room))
+        .map_answer(|answer| list_filter::shorten(shard, request, answer, &mut list_room))
         .await;
     match outcome {
         Outcome::Answered(Ok(answer)) => {

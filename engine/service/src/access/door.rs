@@ -69,6 +69,11 @@ impl AccessDoor {
         Arc::clone(&self.0.roster.read().expect("no holder panics"))
     }
 
+    /// How often the roster has been replaced.
+    pub(super) fn edition(&self) -> u64 {
+        self.0.edition.load(Ordering::Acquire)
+    }
+
     /// A shard's view.
     pub fn view(&self) -> Rc<AccessView> {
         let edition = Cell::new(self.0.edition.load(Ordering::Acquire));
@@ -91,7 +96,7 @@ impl AccessView {
 
     /// How often the roster has been replaced.
     pub fn edition(&self) -> u64 {
-        self.door.0.edition.load(Ordering::Acquire)
+        self.door.edition()
     }
 
     /// What a request's session token grants; `None` if it has none, or this node accepts none.
@@ -101,7 +106,7 @@ impl AccessView {
         now: UnixMillis,
     ) -> Option<Result<Arc<Grant>, S3Error>> {
         let (issuer, token) = (self.door.0.issuer.get()?, session::token(head)?);
-        Some(self.sessions.borrow_mut().grant(issuer, &token, now))
+        Some(self.sessions.borrow_mut().grant(issuer, &self.door, &token, now))
     }
 
     /// What a scoped token grants; `None` for any other token, or if this node accepts none.
@@ -111,7 +116,7 @@ impl AccessView {
         now: UnixMillis,
     ) -> Option<Result<Arc<Grant>, S3Error>> {
         let issuer = self.door.0.issuer.get().filter(|_| is_scoped_token(token))?;
-        Some(self.sessions.borrow_mut().grant(issuer, token, now))
+        Some(self.sessions.borrow_mut().grant(issuer, &self.door, token, now))
     }
 
     /// The issuer, if clients may exchange their keys for its sessions.
@@ -127,7 +132,7 @@ impl AccessView {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Unproven;
+    use super::super::{SystemFolders, Unproven};
     use super::*;
 
     #[test]
@@ -135,7 +140,7 @@ mod tests {
         let door = AccessDoor::new(Roster::default());
         let views = [door.view(), door.view()];
         assert!(views.iter().all(|view| view.current().anonymous == Unproven::Deny));
-        door.replace(Roster::new(Vec::new(), Unproven::Relay, Unproven::Deny));
+        door.replace(Roster::new(Vec::new(), Unproven::Relay, Unproven::Deny, SystemFolders::default()));
         assert!(views.iter().all(|view| view.current().anonymous == Unproven::Relay));
     }
 }

@@ -12,8 +12,6 @@ use nilas_net::target::Target;
 use nilas_net::{Code, S3Error};
 use nilas_origin::Signer;
 
-use super::scope::refusal;
-use super::system::SYSTEM_OBJECT;
 use super::{Account, KeysInBody, Limits, Mode, Scope, ScopedSession, SystemFolders, VendedTable, acl};
 
 /// What is done with a request that is not signed as this node asks for.
@@ -43,8 +41,10 @@ pub struct Grant {
     pub limits: Arc<Limits>,
     /// The session, if these are scoped credentials.
     pub scoped: Option<Arc<ScopedSession>>,
-    /// What it may not change, although its scope covers it.
-    pub protected: Option<SystemFolders>,
+    /// Whether this is an access key that may use all system objects.
+    pub is_system_admin: bool,
+    /// What it may neither read nor change, although its scope covers it.
+    pub protected: SystemFolders,
     /// The table that a session's key was vended for.
     pub table: Option<VendedTable>,
 }
@@ -53,15 +53,11 @@ impl Grant {
     /// Whether the holder has `mode` for an object, or for a whole folder if `key` ends with a slash.
     pub fn allows(&self, bucket: &str, key: &str, mode: Mode) -> bool {
         let scope = &self.scope;
-        match &self.scoped {
+        let is_covered = match &self.scoped {
             Some(session) => session.allows(bucket, key, mode),
-            None => {
-                scope.mode >= mode
-                    && scope.covers_bucket(bucket)
-                    && scope.admits_key(key).is_ok()
-                    && (mode == Mode::ReadOnly || self.admits_change(bucket, Some(key)).is_ok())
-            }
-        }
+            None => scope.mode >= mode && scope.covers_bucket(bucket) && scope.admits_key(key).is_ok(),
+        };
+        is_covered && !self.protected.contain(bucket, key)
     }
 
     /// Checks that the holder may make a request, except for the keys in its body.
@@ -75,6 +71,9 @@ impl Grant {
         match &self.scoped {
             Some(session) => session.admits(head, target, classified)?,
             None => self.scope.admits(head, target, classified.operation)?,
+        }
+        if !self.protected.is_empty() {
+            self.protected.check_request(head, target, classified)?;
         }
         if classified.kind == Kind::Relayed && !self.may_set_acls() {
             acl::check_request(head, classified.operation)?;
@@ -95,14 +94,6 @@ impl Grant {
         }
     }
 
-    /// Checks that a change spares the system objects that the holder may only read. `None` stands for any key.
-    pub fn admits_change(&self, bucket: &str, key: Option<&str>) -> Result<(), S3Error> {
-        if self.protected.as_ref().is_some_and(|folders| folders.contain(bucket, key)) {
-            return Err(refusal(SYSTEM_OBJECT));
-        }
-        Ok(())
-    }
-
     /// Checks that the holder may post a form to `bucket`.
     pub fn admits_form(
         &self,
@@ -110,17 +101,15 @@ impl Grant {
         head: &RequestHead<'_>,
         form: &FormHead,
     ) -> Result<(), S3Error> {
+        let key = form.key();
         match &self.scoped {
-            Some(session) => session.admits_form(bucket, head, form),
-            None => {
-                let key = form.key();
-                self.scope.admits_form(bucket, key.as_deref())?;
-                if !self.may_set_acls() {
-                    acl::check_form(head, form)?;
-                }
-                self.admits_change(bucket, key.as_deref())
-            }
+            Some(session) => session.admits_form(bucket, head, form)?,
+            None => self.scope.admits_form(bucket, key.as_deref())?,
         }
+        if !self.may_set_acls() {
+            acl::check_form(head, form)?;
+        }
+        self.protected.check(bucket, key.as_deref())
     }
 
     /// Lets a request in that was found to be its holder's, unless one of its limits is reached.
@@ -143,7 +132,8 @@ impl Grant {
             scope: Scope::default(),
             limits: Arc::default(),
             scoped: None,
-            protected: None,
+            is_system_admin: false,
+            protected: SystemFolders::default(),
             table: None,
         })
     }
@@ -167,17 +157,26 @@ pub struct Roster {
     pub anonymous: Unproven,
     /// What is done with those that bear one of version 2.
     pub sigv2: Unproven,
+    /// All system folders, from which the grants of sessions take theirs.
+    pub(super) system: SystemFolders,
 }
 
 impl Roster {
     /// A roster of these; of two with one access key, the first counts.
-    pub fn new(grants: Vec<Grant>, anonymous: Unproven, sigv2: Unproven) -> Roster {
+    pub fn new(grants: Vec<Grant>, anonymous: Unproven, sigv2: Unproven, system: SystemFolders) -> Roster {
         let mut by_access_key = HashMap::default();
         for (index, grant) in grants.iter().enumerate() {
             by_access_key.entry(grant.access_key.clone()).or_insert(index);
         }
         let grants = grants.into_iter().map(Arc::new).collect();
-        Roster { grants, by_access_key, anonymous, sigv2 }
+        Roster { grants, by_access_key, anonymous, sigv2, system }
+    }
+
+    /// For an unsigned read of a public bucket, which the node signs itself.
+    pub fn public_reader(&self) -> Arc<Grant> {
+        let mut grant = Grant::left_to_origin(Signer::Node);
+        Arc::make_mut(&mut grant).protected = self.system.clone();
+        grant
     }
 
     /// The credential at this place.
@@ -225,7 +224,8 @@ mod tests {
             scope: Scope::default(),
             limits: Arc::default(),
             scoped: None,
-            protected: None,
+            is_system_admin: false,
+            protected: SystemFolders::default(),
             table: None,
         }
     }
@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn a_credential_is_found_by_its_access_key() {
         let grants = vec![grant("a", Signer::Node), grant("b", key("x"))];
-        let roster = Roster::new(grants, Unproven::Deny, Unproven::Deny);
+        let roster = Roster::new(grants, Unproven::Deny, Unproven::Deny, SystemFolders::default());
         let found = roster.find("b").expect("it is there");
         assert_eq!((found.index, found.secret), (1, "b-secret"));
         assert_eq!(roster.grant(1).signer, key("x"));
@@ -275,7 +275,7 @@ mod tests {
     fn own_keys_and_anonymous_clients_are_other_identities() {
         let of = |signers: &[Signer], anonymous| {
             let grants = signers.iter().map(|signer| grant("a", signer.clone())).collect();
-            Roster::new(grants, anonymous, Unproven::Deny).has_other_identities()
+            Roster::new(grants, anonymous, Unproven::Deny, SystemFolders::default()).has_other_identities()
         };
         assert!(!of(&[Signer::Node, Signer::Node], Unproven::Deny));
         assert!(of(&[key("x")], Unproven::Deny));

@@ -196,7 +196,8 @@ fn mode_sentence(needed: Mode) -> &'static str {
     }
 }
 
-fn lists(operation: Operation) -> bool {
+/// Whether an operation lists objects, versions or uploads.
+pub fn lists(operation: Operation) -> bool {
     use Operation as S3;
     matches!(
         operation,

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::scoped::{SCOPED_TOKEN_BYTES_MAX, SCOPED_TOKEN_PREFIX};
 use super::table::VendedTable;
-use super::{Grant, Mode, Scope, ScopeError, ScopedSession, is_scoped_token};
+use super::{AccessDoor, Grant, Mode, Roster, Scope, ScopeError, ScopedSession, is_scoped_token};
 
 /// Marks a session token as ours, and versions its format.
 const TOKEN_PREFIX: &str = "nilas1.";
@@ -115,8 +115,8 @@ impl SessionIssuer {
 
     /// What a scoped token grants, or else `InvalidToken` or `ExpiredToken`. The caller must still verify that the
     /// sender has the secret key.
-    pub fn open_scoped(&self, token: &str, now: UnixMillis) -> Result<Arc<Grant>, S3Error> {
-        match self.keys().iter().find_map(|key| key.open_scoped(token)) {
+    pub fn open_scoped(&self, token: &str, roster: &Roster, now: UnixMillis) -> Result<Arc<Grant>, S3Error> {
+        match self.keys().iter().find_map(|key| key.open_scoped(token, roster)) {
             Some((grant, expires_at)) if now < expires_at => Ok(grant),
             Some(_) => Err(S3Error::new(Code::ExpiredToken)),
             None => Err(S3Error::because(Code::InvalidToken, UNKNOWN_TOKEN)),
@@ -127,8 +127,8 @@ impl SessionIssuer {
         SessionIssuer(Arc::new(Keys { accepted: RwLock::new(keys), rotations: AtomicU64::new(0) }))
     }
 
-    fn open(&self, token: &str) -> Option<(Arc<Grant>, UnixMillis)> {
-        self.keys().iter().find_map(|key| key.open(token).or_else(|| key.open_scoped(token)))
+    fn open(&self, token: &str, roster: &Roster) -> Option<(Arc<Grant>, UnixMillis)> {
+        self.keys().iter().find_map(|key| key.open(token, roster).or_else(|| key.open_scoped(token, roster)))
     }
 
     fn keys(&self) -> RwLockReadGuard<'_, Vec<SessionKey>> {
@@ -172,7 +172,7 @@ impl SessionKey {
         Some((*id, content.to_vec()))
     }
 
-    fn open_scoped(&self, token: &str) -> Option<(Arc<Grant>, UnixMillis)> {
+    fn open_scoped(&self, token: &str, roster: &Roster) -> Option<(Arc<Grant>, UnixMillis)> {
         let key = self.for_scoped();
         let (id, content) = key.unseal(SCOPED_TOKEN_PREFIX, token)?;
         let session = ScopedSession::decode(&content)?;
@@ -190,14 +190,15 @@ impl SessionKey {
                 prefixes: Vec::new(),
             },
             limits: Arc::default(),
+            is_system_admin: false,
+            protected: roster.system.below(&session.grants),
             scoped: Some(Arc::new(session)),
-            protected: None,
             table: None,
         };
         Some((Arc::new(grant), expires_at))
     }
 
-    fn open(&self, token: &str) -> Option<(Arc<Grant>, UnixMillis)> {
+    fn open(&self, token: &str, roster: &Roster) -> Option<(Arc<Grant>, UnixMillis)> {
         let (id, content) = self.unseal(TOKEN_PREFIX, token)?;
         let Session { vended, prefix, expires_at_ms, further_prefixes, table_folders } =
             serde_json::from_slice(&content).ok()?;
@@ -225,7 +226,8 @@ impl SessionKey {
                 scope: scope.clone(),
                 limits: Arc::default(),
                 scoped: None,
-                protected: None,
+                is_system_admin: false,
+                protected: roster.system.within_reach_of(&scope),
                 table,
             })
         };
@@ -258,8 +260,8 @@ impl SessionKey {
 pub(super) struct SessionCache {
     opened: HashMap<Box<str>, (Arc<Grant>, UnixMillis)>,
     token_bytes: usize,
-    /// [`SessionIssuer::rotations`] when they were opened.
-    rotations: u64,
+    /// How often the issuer's keys and the roster had been replaced, in all, when they were opened.
+    generation: u64,
 }
 
 impl SessionCache {
@@ -267,21 +269,22 @@ impl SessionCache {
     pub(super) fn grant(
         &mut self,
         issuer: &SessionIssuer,
+        door: &AccessDoor,
         token: &str,
         now: UnixMillis,
     ) -> Result<Arc<Grant>, S3Error> {
-        let rotations = issuer.rotations();
-        if rotations != self.rotations {
-            *self = SessionCache { rotations, ..SessionCache::default() };
+        let generation = issuer.rotations() + door.edition();
+        if generation != self.generation {
+            *self = SessionCache { generation, ..SessionCache::default() };
         }
         let (grant, expires_at) = match self.opened.get(token) {
             Some(opened) => opened.clone(),
             None => {
                 let opened = issuer
-                    .open(token)
+                    .open(token, &door.roster())
                     .ok_or(S3Error::because(Code::InvalidToken, UNKNOWN_TOKEN))?;
                 if self.token_bytes + token.len() > CACHED_TOKEN_BYTES_MAX {
-                    *self = SessionCache { rotations, ..SessionCache::default() };
+                    *self = SessionCache { generation, ..SessionCache::default() };
                 }
                 self.token_bytes += token.len();
                 self.opened.insert(token.into(), opened.clone());
@@ -332,13 +335,13 @@ mod tests {
     #[test]
     fn a_changed_truncated_or_foreign_token_does_not_open() {
         let issuer = SessionIssuer::new(None).unwrap();
-        let token = token(&issuer, 1);
-        assert!(issuer.open(&token).is_some());
-        assert!(SessionIssuer::new(None).unwrap().open(&token).is_none());
+        let (token, roster) = (token(&issuer, 1), Roster::default());
+        assert!(issuer.open(&token, &roster).is_some());
+        assert!(SessionIssuer::new(None).unwrap().open(&token, &roster).is_none());
         for at in 0..token.len() {
             let mut changed = token.clone();
             changed.replace_range(at..=at, if &token[at..=at] == "A" { "B" } else { "A" });
-            assert!(issuer.open(&changed).is_none() && issuer.open(&token[..at]).is_none());
+            assert!(issuer.open(&changed, &roster).is_none() && issuer.open(&token[..at], &roster).is_none());
         }
     }
 
@@ -346,7 +349,8 @@ mod tests {
     fn tokens_of_both_cluster_secrets_work_until_one_is_removed() {
         let (old, new) = (Secret::new("old"), Secret::new("new"));
         let (issuer, mut cache) = (SessionIssuer::of_cluster(&old, None), SessionCache::default());
-        let mut accepts = |token: &str| cache.grant(&issuer, token, UnixMillis(0)).is_ok();
+        let door = AccessDoor::new(Roster::default());
+        let mut accepts = |token: &str| cache.grant(&issuer, &door, token, UnixMillis(0)).is_ok();
         let (of_old, of_new) =
             (token(&issuer, 1), token(&SessionIssuer::of_cluster(&new, None), 1));
         let of_raw = token(&SessionIssuer::new(Some(&old)).unwrap(), 1);
@@ -363,10 +367,11 @@ mod tests {
     #[test]
     fn cached_tokens_expire_and_are_bounded() {
         let (issuer, mut cache) = (SessionIssuer::new(None).unwrap(), SessionCache::default());
+        let door = AccessDoor::new(Roster::default());
         for end in 1..5000 {
             let token = token(&issuer, end);
-            assert!(cache.grant(&issuer, &token, UnixMillis(end - 1)).is_ok());
-            let refused = cache.grant(&issuer, &token, UnixMillis(end)).unwrap_err();
+            assert!(cache.grant(&issuer, &door, &token, UnixMillis(end - 1)).is_ok());
+            let refused = cache.grant(&issuer, &door, &token, UnixMillis(end)).unwrap_err();
             assert_eq!(refused.code, Code::ExpiredToken);
         }
         assert!(cache.opened.keys().map(|it| it.len()).sum::<usize>() <= CACHED_TOKEN_BYTES_MAX);

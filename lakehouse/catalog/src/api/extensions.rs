@@ -51,9 +51,9 @@ pub(super) async fn list_folders(call: Call) -> Result<Response> {
 }
 
 fn check_owner(call: &Call) -> Result<()> {
-    if !covers(&call.key, &call.catalog.storage.root, Mode::Admin) {
+    if !call.key.is_system_admin() {
         return Err(Kind::Forbidden
-            .error("this needs an access key with the mode admin that covers platform.location"));
+            .error("this needs an access key with the mode admin and without buckets or prefixes"));
     }
     Ok(())
 }

@@ -4,7 +4,7 @@
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use nilas_iceberg::catalog::Namespace;
-use nilas_service::access::Mode;
+use nilas_service::access::{Mode, SYSTEM_NAMESPACE};
 use serde_json::json;
 
 use super::call::Call;
@@ -64,6 +64,9 @@ pub(super) async fn describe(call: Call) -> Result<Response> {
 }
 
 fn find(state: &State, name: &str) -> Result<Namespace> {
+    if name == SYSTEM_NAMESPACE {
+        return Err(bad_request(format!("{name} has the system tables, and cannot be shared")));
+    }
     let mut found = state.namespaces().map(|(it, _)| it).filter(|it| it.0.join(".") == name);
     match (found.next(), found.next()) {
         (Some(only), None) => Ok(only.clone()),

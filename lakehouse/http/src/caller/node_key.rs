@@ -38,6 +38,11 @@ impl NodeKey {
         self.grant.scope.covers_every_bucket() && self.grant.scope.covers_every_key()
     }
 
+    /// Whether it may use all system objects: an unrestricted `admin` key, or the platform's own.
+    pub fn is_system_admin(&self) -> bool {
+        self.grant.is_system_admin
+    }
+
     /// The highest mode that it has anywhere. For a particular place, use [`Self::allows`].
     pub fn mode(&self) -> Mode {
         self.grant.scoped.as_ref().map_or(self.grant.scope.mode, |session| session.mode())

@@ -56,6 +56,17 @@ pub(super) fn is_unrestricted(caller: &Caller) -> bool {
         if key.is_unrestricted())
 }
 
+/// Goes by the name, because another catalog puts the platform's tables where the node does not protect them. Scoped
+/// credentials name their folders, and for a bearer token the catalog decides.
+pub(super) fn may_use_namespace(caller: &Caller, namespace: &[String]) -> bool {
+    match &caller.credential {
+        Credential::Node(key) if namespace == [SYSTEM_NAMESPACE] => {
+            key.is_system_admin() || key.subject().is_some()
+        }
+        _ => true,
+    }
+}
+
 /// Whether the caller has an access key for only some buckets or prefixes, of which the catalog knows nothing.
 pub(super) fn is_confined(caller: &Caller) -> bool {
     matches!(caller.credential, Credential::Node(_)) && !is_unrestricted(caller)
@@ -86,6 +97,12 @@ impl Authoriser {
         name: &TableName,
         location: &str,
     ) -> Result<()> {
+        if !may_use_namespace(caller, &name.namespace) {
+            return Err(ErrorKind::Forbidden.error(format!(
+                "{name} is a system table; use an access key with the mode admin and without \
+                 buckets or prefixes"
+            )));
+        }
         if self.allows(caller, location, Mode::ReadOnly) {
             return Ok(());
         }
@@ -97,16 +114,6 @@ impl Authoriser {
     /// Checks that a node credential may change a table. Scoped credentials have a mode for each prefix, and the
     /// catalog cannot check it: their commits are sent with its configured identity.
     pub(super) fn check_writable(&self, caller: &Caller, table: &Table) -> Result<()> {
-        // Another catalog puts these tables where the node does not protect them.
-        if let Credential::Node(key) = &caller.credential
-            && key.subject().is_none()
-            && key.mode() < Mode::Admin
-            && table.name.namespace == [SYSTEM_NAMESPACE]
-        {
-            let message =
-                format!("changing {} needs an access key with the mode admin", table.name);
-            return Err(ErrorKind::Forbidden.error(message));
-        }
         if self.allows(caller, table.metadata.location(), Mode::ReadWrite) {
             return Ok(());
         }

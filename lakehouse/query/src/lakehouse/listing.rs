@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::catalog::Catalog;
 use super::change::namespace_request;
-use super::grant::{is_confined, is_unrestricted};
+use super::grant::{is_confined, is_unrestricted, may_use_namespace};
 use super::view::{announces_views, views_request};
 use super::{Freshness, Lakehouse, TableName};
 use crate::caller::Caller;
@@ -196,7 +196,7 @@ impl Lakehouse {
         let name =
             |table| TableName { catalog: catalog.into(), namespace: namespace.into(), table };
         let names: Vec<TableName> = listed.tables.into_iter().map(name).filter(is_wanted).collect();
-        if is_unrestricted(caller) {
+        if is_unrestricted(caller) && may_use_namespace(caller, namespace) {
             return Ok(names);
         }
         let checks: Vec<_> = names.into_iter().map(|name| self.if_visible(caller, name)).collect();

@@ -5,6 +5,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use nilas_net::hop::{connection_names, is_body_framing, is_client_auth, is_hop_by_hop};
 use nilas_origin::{OriginRequest, RequestBody};
 
+use super::list_filter;
 use crate::s3::request::Request;
 
 /// The only headers that the node signs and forwards for an anonymous reader of a public bucket.
@@ -65,6 +66,10 @@ fn end_to_end_headers(request: &Request<'_>, keeps_proof: bool) -> HeaderMap {
         {
             headers.append(name, value);
         }
+    }
+    // The node cannot filter a compressed listing.
+    if !keeps_proof && list_filter::hides_objects(request) {
+        headers.remove(http::header::ACCEPT_ENCODING);
     }
     headers
 }

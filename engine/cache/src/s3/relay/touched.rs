@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use nilas_net::S3Error;
 use nilas_net::delete_list::{BODY_BYTES_MAX, parse_delete_list};
-use nilas_net::operation::Effect;
+use nilas_net::operation::{Effect, Operation};
 
 use crate::home::invalidate::Touched;
 use crate::s3::client::Client;
@@ -54,12 +54,13 @@ pub(super) fn authorise(request: &Request<'_>, touched: &Touched<'_>) -> Result<
     let (grant, bucket) = (&request.sender.grant, request.target.bucket.unwrap_or_default());
     grant.admits_touched(bucket, touched)?;
     match touched {
-        Touched::Nothing => Ok(()),
-        Touched::Key(name) => grant.admits_change(bucket, Some(name.key)),
+        // The key in the path was checked with the head.
+        Touched::Nothing | Touched::Key(_) => Ok(()),
+        Touched::Bucket(_) if request.classified.operation == Operation::CreateBucket => Ok(()),
         Touched::Keys(_, keys) => {
-            keys.iter().try_for_each(|key| grant.admits_change(bucket, Some(key.as_str())))
+            keys.iter().try_for_each(|key| grant.protected.check(bucket, Some(key.as_str())))
         }
-        Touched::Bucket(_) => grant.admits_change(bucket, None),
+        Touched::Bucket(_) => grant.protected.check(bucket, None),
     }
 }
 

@@ -1,0 +1,158 @@
+"""Every kind of system object with every kind of credential, against the table in SECURITY.md."""
+
+import socket
+
+import boto3
+import botocore
+import botocore.config
+import pytest
+import requests
+
+from lakehouse.endpoint import REGION
+from lakehouse.origins import error_code
+from lakehouse.platform import ADMIN, Lake
+from lakehouse.rest import Namespace, refusal, set_properties, succeeded
+from lakehouse.scoped import READ_WRITE, Scoped
+
+SECRET = "a secret of sufficient length"
+LAYOUT = "store/layout.json"
+FOLDERS = {
+    "catalog": "nilas/_nilas/catalog.history/",
+    "code": "nilas/_nilas/code/",
+    "database": "nilas/_nilas/databases/1/",
+    "system table": "nilas/tables/nilas_sys/logs/",
+    "block device": "devices/disk/",
+    "WAL archive": "archives/orders/",
+    "write-back upload": f"{LAYOUT}.uploads/",
+}
+SYSTEM_OBJECTS = [f"{folder}secret" for folder in FOLDERS.values()]
+# Each begins like a system folder.
+ORDINARY_OBJECTS = ["archives/orders2/a", "devices-old/a", "nilas/_nilas.txt", "nilas/tables/nilas_system/a"]
+KEYS = {
+    "platform": {"mode": "admin", "buckets": ["lake"]},
+    "bucket-admin": {"mode": "admin", "buckets": ["lake"]},
+    "prefix-admin": {"mode": "admin", "prefixes": ["nilas", "devices*", "archives", "store"]},
+    "writer": {"mode": "read_write"},
+    "reader": {"mode": "read_only"},
+}
+# The kinds of system object that each credential may use.
+ALLOWED = {
+    "admin": set(FOLDERS),
+    "platform": set(FOLDERS),
+    "bucket-admin": set(),
+    "prefix-admin": set(),
+    "writer": set(),
+    "reader": set(),
+    "scoped to the bucket": set(),
+    "scoped to a database": {"database"},
+    "session": set(),
+    "public": set(),
+}
+READS_ONLY = {"reader", "public"}
+
+
+@pytest.fixture(scope="module")
+def lake(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("lake")
+    # The stream only has to be configured, so its server never responds.
+    with socket.create_server(("127.0.0.1", 0)) as postgres:
+        stream = {"name": "orders", "connection": f"host=127.0.0.1 port={postgres.getsockname()[1]} user=nilas"}
+        keys = {
+            "platform.access_key": "platform",
+            "buckets.public": ["lake"],
+            "write_back.path": folder / "store",
+            "write_back.bytes": "256MiB",
+            "write_back.layout": f"lake/{LAYOUT}",
+            "write_back.stop_timeout": "0s",
+            "block.location": "s3://lake/devices",
+            "wal": [stream | {"location": "s3://lake/archives/orders"}],
+        }
+        clients = [{"access_key": name, "secret_key": SECRET, **scope} for name, scope in KEYS.items()]
+        with Lake(folder, keys, clients=clients) as started:
+            for key in SYSTEM_OBJECTS + ORDINARY_OBJECTS:
+                started.endpoint.boto3().put_object(Bucket="lake", Key=key, Body=b"x")
+            yield started
+
+
+def client(lake, name):
+    if name == "public":
+        unsigned = botocore.config.Config(signature_version=botocore.UNSIGNED)
+        return boto3.client("s3", endpoint_url=lake.endpoint.url, region_name=REGION, config=unsigned)
+    ordinary = [("lake", key.rsplit("/", 1)[0] + "/", READ_WRITE) for key in ORDINARY_OBJECTS]
+    others = {
+        "admin": Scoped(*ADMIN, None),
+        "scoped to the bucket": Scoped.issue(("lake", "", READ_WRITE)),
+        "scoped to a database": Scoped.issue(("lake", FOLDERS["database"], READ_WRITE), *ordinary[:2]),
+        "session": Scoped.session("lake"),
+    }
+    return others.get(name, Scoped(name, SECRET, None)).boto3(lake.endpoint.url)
+
+
+def admitted(s3, key):
+    """Whether each request about an object passes. Only the copies `key.new` are changed."""
+    old, new, folder = {"Bucket": "lake", "Key": key}, {"Bucket": "lake", "Key": f"{key}.new"}, key.rsplit("/", 1)[0] + "/"
+    outside = {"Bucket": "lake", "Key": "devices-old/copy.new"}
+    form = s3.generate_presigned_post(**new) if s3.meta.config.signature_version != botocore.UNSIGNED else {"url": f"{s3.meta.endpoint_url}/lake", "fields": new}
+    codes = {
+        "get": error_code(s3.get_object, **old),
+        "head": error_code(s3.head_object, **old),
+        "list": error_code(s3.list_objects_v2, Bucket="lake", Prefix=folder),
+        "copy from": error_code(s3.copy_object, **outside, CopySource=old),
+        "copy to": error_code(s3.copy_object, **new, CopySource=f"lake/{ORDINARY_OBJECTS[1]}"),
+        "put": error_code(s3.put_object, **new),
+        "multipart": error_code(s3.create_multipart_upload, **new),
+        "form": str(requests.post(form["url"], data=form["fields"], files={"file": b"x"}, timeout=60).status_code).replace("204", ""),
+        "delete": error_code(s3.delete_object, **new),
+        "bulk delete": error_code(s3.delete_objects, Bucket="lake", Delete={"Objects": [{"Key": outside["Key"]}, {"Key": new["Key"]}]}),
+    }
+    assert set(codes.values()) <= {None, "", "AccessDenied", "403"}, (key, codes)
+    return {request for request, code in codes.items() if not code}
+
+
+@pytest.mark.parametrize("name", ALLOWED)
+def test_a_credential_uses_exactly_the_system_objects_that_the_table_gives_it(lake, name):
+    s3 = client(lake, name)
+    usual = admitted(s3, ORDINARY_OBJECTS[1])
+    assert usual == {"get", "head", "list"} if name in READS_ONLY else len(usual) == 10, usual
+    found = {kind: admitted(s3, f"{folder}secret") for kind, folder in FOLDERS.items()}
+    assert found == {kind: usual if kind in ALLOWED[name] else set() for kind in FOLDERS}
+    assert (error_code(s3.get_object, Bucket="lake", Key=LAYOUT) == "AccessDenied") == (ALLOWED[name] != set(FOLDERS))
+
+
+@pytest.mark.parametrize("operation", ["list_objects", "list_objects_v2"])
+@pytest.mark.parametrize("name", ["writer", "scoped to the bucket", "public"])
+def test_a_wider_listing_has_every_other_object_on_pages_of_any_size(lake, name, operation):
+    pages = client(lake, name).get_paginator(operation)
+    for size in (1, 3, 1000):
+        listed = pages.paginate(Bucket="lake", PaginationConfig={"PageSize": size}).search("Contents[].Key")
+        assert [key for key in listed if key and not key.endswith(".new")] == ORDINARY_OBJECTS
+    folders = pages.paginate(Bucket="lake", Prefix="nilas/", Delimiter="/").search("CommonPrefixes[].Prefix")
+    assert list(folders) == ["nilas/tables/"]
+
+
+def test_a_restricted_admin_creates_the_bucket_but_does_not_change_it(lake):
+    s3 = client(lake, "bucket-admin")
+    assert error_code(s3.create_bucket, Bucket="lake") != "AccessDenied"
+    assert error_code(s3.delete_bucket, Bucket="lake") == error_code(s3.put_bucket_policy, Bucket="lake", Policy="{}") == "AccessDenied"
+
+
+def test_the_catalog_and_sql_keep_the_same_rule(lake):
+    def sql(text, credential):
+        return lake.query.request("POST", "/v1/query", {"sql": text}, credential=credential)
+
+    sql("CREATE SCHEMA nilas_sys", ADMIN).checked()
+    sql("CREATE TABLE nilas_sys.deployments AS SELECT 'hush' AS env", ADMIN).checked()
+    system = Namespace(lake.platform, "nilas_sys")
+    for name, key in {"admin": ADMIN, **{name: (name, SECRET) for name in KEYS}}.items():
+        is_allowed = "system table" in ALLOWED[name]
+        responses = [
+            system.request("GET", "tables/deployments", credential=key),
+            system.commit("deployments", set_properties({"by": name}), credential=key),
+            sql("SELECT * FROM nilas_sys.deployments", key),
+            sql("INSERT INTO nilas_sys.deployments VALUES ('more')", key),
+            sql("SELECT count(*) FROM read_json('s3://lake/nilas/_nilas/catalog.json')", key),
+        ]
+        assert {response.status for response in responses} == {200 if is_allowed else 403}, (name, [it.body for it in responses])
+        assert bool(succeeded(system.request("GET", "tables", credential=key))["identifiers"]) == is_allowed, name
+        assert (b"deployments" in sql("SELECT * FROM information_schema.tables", key).checked().body) == is_allowed, name
+        assert is_allowed or "mode admin and without buckets or prefixes" in refusal(responses[0])
