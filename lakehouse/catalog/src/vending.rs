@@ -4,7 +4,7 @@ use http::request::Parts;
 use nilas_base::UnixMillis;
 use nilas_http::caller::NodeKey;
 use nilas_iceberg::catalog::Properties;
-use nilas_service::access::{Mode, PrefixGrant, ScopedSession, SessionIssuer};
+use nilas_service::access::{Mode, PrefixGrant, SessionIssuer};
 
 use crate::access::covers;
 use crate::endpoint::S3Endpoint;
@@ -29,22 +29,13 @@ impl Vendor {
         head: &Parts,
         now: UnixMillis,
     ) -> Option<Properties> {
-        if !key.can_be_vended() {
-            return None;
-        }
+        let mut session = key.derived_session(UnixMillis(now.0 - now.0 % PERIOD_MS + LIFETIME_MS))?;
         let grants = folders.iter().filter_map(|folder| {
             let mut modes = [Mode::ReadWrite, Mode::ReadOnly].into_iter();
             let mode = modes.find(|mode| covers(key, folder, *mode))?;
             Some(PrefixGrant::new(folder.bucket(), folder.prefix(), mode))
         });
-        let end = UnixMillis(now.0 - now.0 % PERIOD_MS + LIFETIME_MS);
-        let expires_at = key.expires_at().map_or(end, |own_end| own_end.min(end));
-        // Not the subject of `key` itself, which can have rights beyond its tables.
-        let subject = match key.subject() {
-            Some(vended) if vended.starts_with("key:") => vended.to_owned(),
-            other => format!("key:{}", other.unwrap_or(&key.access_key)),
-        };
-        let session = ScopedSession::new(subject, expires_at, grants.collect());
+        session.grants.extend(grants);
         // Folders that fit no token leave the client with its own key.
         let issued = self.issuer.issue_scoped(&session).ok()?;
         let endpoint = match key.subject() {
@@ -55,7 +46,7 @@ impl Vendor {
             ("s3.access-key-id", issued.access_key),
             ("s3.secret-access-key", issued.secret_key),
             ("s3.session-token", issued.session_token?),
-            ("s3.session-token-expires-at-ms", expires_at.0.to_string()),
+            ("s3.session-token-expires-at-ms", session.expires_at.0.to_string()),
             ("s3.endpoint", endpoint),
             ("s3.path-style-access", "true".to_owned()),
             ("s3.region", REGION.to_owned()),

@@ -97,11 +97,11 @@ impl Keys {
     }
 
     /// An earlier caller with the rights that it has now, for work that outlasts a request. `None` if its access key
-    /// has been removed or its scoped credentials have expired.
+    /// has been removed or its scoped credentials have ended.
     pub fn revalidate(&self, caller: &Caller) -> Option<Caller> {
         let Credential::Node(key) = &caller.credential else { return Some(caller.clone()) };
-        match key.expires_at() {
-            Some(end) => (self.clock.wall() < end).then(|| caller.clone()),
+        match key.bearer_string() {
+            Some(text) => self.check_bearer_string(&text, self.clock.wall()).ok().map(Caller::from),
             None => self.get(&key.access_key).map(Caller::from),
         }
     }
@@ -171,6 +171,10 @@ impl Keys {
             Some(Ok(grant)) => return Ok(grant),
             Some(Err(error)) if error.code == Code::ExpiredToken => {
                 "the scoped credentials have expired; request new ones"
+            }
+            Some(Err(error)) if error.code == Code::AccessDenied => {
+                "the access key that obtained these credentials has been revoked or changed, or \
+                 this process does not have it; load the table again with a valid key"
             }
             Some(Err(_)) => {
                 "the session token is damaged, or was issued with another auth.session_secret"

@@ -229,6 +229,8 @@ async fn check_listens(url: &str) -> Result<(), Failure> {
 pub(crate) async fn is_accepted_soon(platform: &str, new: &ClientCredential) -> bool {
     let key =
         Key { access_key: new.access_key.clone(), secret_key: new.secret_key.expose().to_owned() };
+    // The node and nilas-query refuse what the catalog vends to a key until they have read the file too.
+    tokio::time::sleep(nilas_config::live_credentials::LOOK_INTERVAL).await;
     for _ in 0..KEY_POLLS_MAX {
         tokio::time::sleep(KEY_POLL_INTERVAL).await;
         if probe::get(platform, "/catalog/v1/config", Some(&key)).await.is_ok() {

@@ -8,7 +8,7 @@ pub(super) mod tests;
 use nilas_base::UnixMillis;
 use nilas_origin::SigningKey;
 
-use super::Mode;
+use super::{Mode, Parent};
 
 /// Marks the token and versions its format. Releases that know only `nilas1.` take it for a stranger's.
 pub(super) const SCOPED_TOKEN_PREFIX: &str = "nilas2.";
@@ -31,6 +31,8 @@ pub struct PrefixGrant {
 pub struct ScopedSession {
     /// To whom it was issued.
     pub subject: String,
+    /// The access key that obtained it, and with which it ends. The platform's own sessions have none.
+    pub parent: Option<Parent>,
     /// The first moment at which it is refused.
     pub expires_at: UnixMillis,
     /// What it allows. An empty list allows nothing.
@@ -93,7 +95,7 @@ impl ScopedSession {
         expires_at: UnixMillis,
         grants: Vec<PrefixGrant>,
     ) -> ScopedSession {
-        ScopedSession { subject: subject.into(), expires_at, grants }
+        ScopedSession { subject: subject.into(), parent: None, expires_at, grants }
     }
 
     /// Whether one grant allows `mode` for an object, or for a whole folder if `key` ends with a slash.
@@ -112,7 +114,8 @@ impl ScopedSession {
 
     pub(super) fn encode(&self) -> Result<Vec<u8>, ScopeError> {
         let grants = self.grants.iter().map(PrefixGrant::encode).collect::<Result<Vec<_>, _>>()?;
-        let content = (&self.subject, self.expires_at.0, grants);
+        let subject = self.parent.as_ref().map_or_else(|| self.subject.clone(), Parent::encode);
+        let content = (subject, self.expires_at.0, grants);
         Ok(serde_json::to_vec(&content).expect("strings, numbers and booleans"))
     }
 
@@ -123,7 +126,9 @@ impl ScopedSession {
             let mode = if may_write { Mode::ReadWrite } else { Mode::ReadOnly };
             PrefixGrant { bucket, prefix, mode }
         });
-        Some(ScopedSession::new(subject, UnixMillis(expires_at_ms), grants.collect()))
+        let (subject, parent) = Parent::decode(&subject);
+        let session = ScopedSession::new(subject, UnixMillis(expires_at_ms), grants.collect());
+        Some(ScopedSession { parent, ..session })
     }
 }
 

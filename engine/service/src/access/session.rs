@@ -29,6 +29,8 @@ const TOKEN_PREFIX: &str = "nilas1.";
 const CACHED_TOKEN_BYTES_MAX: usize = 512 << 10;
 const UNKNOWN_TOKEN: &str = "This session token was not issued by this node since it started. \
     Load the table or run `nilas session` again, or have the operator set the same auth.session_secret on all nodes.";
+const PARENT_CHANGED: &str = "The access key that obtained these credentials has been revoked or \
+    changed, or this process does not have it. Load the table again with a valid key.";
 
 /// The content of a session token.
 #[derive(Default, Serialize, Deserialize)]
@@ -113,11 +115,11 @@ impl SessionIssuer {
         Ok(key)
     }
 
-    /// What a scoped token grants, or else `InvalidToken` or `ExpiredToken`. The caller must still verify that the
-    /// sender has the secret key.
+    /// What a scoped token grants, or else `InvalidToken`, `ExpiredToken`, or `AccessDenied` if it has ended with its
+    /// parent. The caller must still verify that the sender has the secret key.
     pub fn open_scoped(&self, token: &str, roster: &Roster, now: UnixMillis) -> Result<Arc<Grant>, S3Error> {
         match self.keys().iter().find_map(|key| key.open_scoped(token, roster)) {
-            Some((grant, expires_at)) if now < expires_at => Ok(grant),
+            Some((grant, expires_at)) if now < expires_at => check_parent(&grant, roster).map(|()| grant),
             Some(_) => Err(S3Error::new(Code::ExpiredToken)),
             None => Err(S3Error::because(Code::InvalidToken, UNKNOWN_TOKEN)),
         }
@@ -255,7 +257,14 @@ impl SessionKey {
     }
 }
 
-/// One shard's opened tokens.
+fn check_parent(grant: &Grant, roster: &Roster) -> Result<(), S3Error> {
+    match &grant.scoped {
+        Some(session) if !roster.backs(session) => Err(S3Error::because(Code::AccessDenied, PARENT_CHANGED)),
+        _ => Ok(()),
+    }
+}
+
+/// One shard's opened tokens. It is emptied when the roster changes, so their parents need no check for each request.
 #[derive(Default)]
 pub(super) struct SessionCache {
     opened: HashMap<Box<str>, (Arc<Grant>, UnixMillis)>,
@@ -280,9 +289,11 @@ impl SessionCache {
         let (grant, expires_at) = match self.opened.get(token) {
             Some(opened) => opened.clone(),
             None => {
+                let roster = door.roster();
                 let opened = issuer
-                    .open(token, &door.roster())
+                    .open(token, &roster)
                     .ok_or(S3Error::because(Code::InvalidToken, UNKNOWN_TOKEN))?;
+                check_parent(&opened.0, &roster)?;
                 if self.token_bytes + token.len() > CACHED_TOKEN_BYTES_MAX {
                     *self = SessionCache { generation, ..SessionCache::default() };
                 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use nilas_base::{Secret, UnixMillis};
 use nilas_origin::{Signer, SigningKey};
-use nilas_service::access::{Grant, LimitNumbers, Mode, bearer_string};
+use nilas_service::access::{Grant, Mode, ScopedSession, bearer_string};
 use sha2::{Digest, Sha256};
 
 /// One of the node's access keys, or scoped credentials.
@@ -53,15 +53,9 @@ impl NodeKey {
         self.grant.scoped.as_ref().map(|session| session.subject.as_str())
     }
 
-    /// When scoped credentials expire.
-    pub fn expires_at(&self) -> Option<UnixMillis> {
-        self.grant.scoped.as_ref().map(|session| session.expires_at)
-    }
-
-    /// Whether its holder may be given scoped credentials. They would bypass a key's own identity at the origin, and
-    /// its rate limits.
-    pub fn can_be_vended(&self) -> bool {
-        self.grant.signer == Signer::Node && self.grant.limits.numbers() == LimitNumbers::default()
+    /// A session for its holder, still without grants, that does not outlive it. `None` if it may not be given one.
+    pub fn derived_session(&self, expires_at: UnixMillis) -> Option<ScopedSession> {
+        self.grant.can_be_vended().then(|| self.grant.derived_session(expires_at))
     }
 
     /// The identity with which the node sends its holder's requests to the origin.
