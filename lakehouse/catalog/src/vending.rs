@@ -29,7 +29,8 @@ impl Vendor {
         head: &Parts,
         now: UnixMillis,
     ) -> Option<Properties> {
-        let mut session = key.derived_session(UnixMillis(now.0 - now.0 % PERIOD_MS + LIFETIME_MS))?;
+        let mut session =
+            key.derived_session(UnixMillis(now.0 - now.0 % PERIOD_MS + LIFETIME_MS))?;
         let grants = folders.iter().filter_map(|folder| {
             let mut modes = [Mode::ReadWrite, Mode::ReadOnly].into_iter();
             let mode = modes.find(|mode| covers(key, folder, *mode))?;

@@ -167,7 +167,11 @@ impl Keys {
 
     fn open_scoped(&self, token: &str, now: UnixMillis) -> Result<Arc<Grant>> {
         let roster = self.current.roster();
-        let message = match self.issuer.as_ref().map(|issuer| issuer.open_scoped(token, &roster, now)) {
+        let message = match self
+            .issuer
+            .as_ref()
+            .map(|issuer| issuer.open_scoped(token, &roster, now))
+        {
             Some(Ok(grant)) => return Ok(grant),
             Some(Err(error)) if error.code == Code::ExpiredToken => {
                 "the scoped credentials have expired; request new ones"

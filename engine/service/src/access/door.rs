@@ -140,7 +140,12 @@ mod tests {
         let door = AccessDoor::new(Roster::default());
         let views = [door.view(), door.view()];
         assert!(views.iter().all(|view| view.current().anonymous == Unproven::Deny));
-        door.replace(Roster::new(Vec::new(), Unproven::Relay, Unproven::Deny, SystemFolders::default()));
+        door.replace(Roster::new(
+            Vec::new(),
+            Unproven::Relay,
+            Unproven::Deny,
+            SystemFolders::default(),
+        ));
         assert!(views.iter().all(|view| view.current().anonymous == Unproven::Relay));
     }
 }

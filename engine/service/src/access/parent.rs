@@ -23,7 +23,8 @@ pub struct Parent {
 
 impl Parent {
     fn of(key: &Grant) -> Parent {
-        let digest = Sha256::new_with_prefix("nilas parent:").chain_update(&key.secret_key).finalize();
+        let digest =
+            Sha256::new_with_prefix("nilas parent:").chain_update(&key.secret_key).finalize();
         let fingerprint = hex::encode(&digest[..FINGERPRINT_BYTES]);
         Parent { access_key: key.access_key.clone(), fingerprint }
     }
@@ -41,7 +42,8 @@ impl Parent {
         else {
             return (subject, None);
         };
-        let parent = Parent { access_key: access_key.to_owned(), fingerprint: fingerprint.to_owned() };
+        let parent =
+            Parent { access_key: access_key.to_owned(), fingerprint: fingerprint.to_owned() };
         (&subject[..SUBJECT_PREFIX.len() + access_key.len()], Some(parent))
     }
 }

@@ -12,7 +12,9 @@ use nilas_net::target::Target;
 use nilas_net::{Code, S3Error};
 use nilas_origin::Signer;
 
-use super::{Account, KeysInBody, Limits, Mode, Scope, ScopedSession, SystemFolders, VendedTable, acl};
+use super::{
+    Account, KeysInBody, Limits, Mode, Scope, ScopedSession, SystemFolders, VendedTable, acl,
+};
 
 /// What is done with a request that is not signed as this node asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,7 +57,9 @@ impl Grant {
         let scope = &self.scope;
         let is_covered = match &self.scoped {
             Some(session) => session.allows(bucket, key, mode),
-            None => scope.mode >= mode && scope.covers_bucket(bucket) && scope.admits_key(key).is_ok(),
+            None => {
+                scope.mode >= mode && scope.covers_bucket(bucket) && scope.admits_key(key).is_ok()
+            }
         };
         is_covered && !self.protected.contain(bucket, key)
     }
@@ -163,7 +167,12 @@ pub struct Roster {
 
 impl Roster {
     /// A roster of these; of two with one access key, the first counts.
-    pub fn new(grants: Vec<Grant>, anonymous: Unproven, sigv2: Unproven, system: SystemFolders) -> Roster {
+    pub fn new(
+        grants: Vec<Grant>,
+        anonymous: Unproven,
+        sigv2: Unproven,
+        system: SystemFolders,
+    ) -> Roster {
         let mut by_access_key = HashMap::default();
         for (index, grant) in grants.iter().enumerate() {
             by_access_key.entry(grant.access_key.clone()).or_insert(index);
@@ -265,7 +274,11 @@ mod tests {
             ("PUT /b/k | x-amz-meta-acl: public-read", false),
             ("GET /b/k?acl", false),
         ] {
-            assert_eq!(admits(&holder(Mode::ReadWrite, Signer::Node), request), !gives_access, "{request}");
+            assert_eq!(
+                admits(&holder(Mode::ReadWrite, Signer::Node), request),
+                !gives_access,
+                "{request}"
+            );
             assert!(admits(&holder(Mode::Admin, Signer::Node), request), "{request}");
             assert!(admits(&holder(Mode::ReadWrite, key("own")), request), "{request}");
         }
@@ -275,7 +288,8 @@ mod tests {
     fn own_keys_and_anonymous_clients_are_other_identities() {
         let of = |signers: &[Signer], anonymous| {
             let grants = signers.iter().map(|signer| grant("a", signer.clone())).collect();
-            Roster::new(grants, anonymous, Unproven::Deny, SystemFolders::default()).has_other_identities()
+            Roster::new(grants, anonymous, Unproven::Deny, SystemFolders::default())
+                .has_other_identities()
         };
         assert!(!of(&[Signer::Node, Signer::Node], Unproven::Deny));
         assert!(of(&[key("x")], Unproven::Deny));

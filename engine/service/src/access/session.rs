@@ -117,9 +117,16 @@ impl SessionIssuer {
 
     /// What a scoped token grants, or else `InvalidToken`, `ExpiredToken`, or `AccessDenied` if it has ended with its
     /// parent. The caller must still verify that the sender has the secret key.
-    pub fn open_scoped(&self, token: &str, roster: &Roster, now: UnixMillis) -> Result<Arc<Grant>, S3Error> {
+    pub fn open_scoped(
+        &self,
+        token: &str,
+        roster: &Roster,
+        now: UnixMillis,
+    ) -> Result<Arc<Grant>, S3Error> {
         match self.keys().iter().find_map(|key| key.open_scoped(token, roster)) {
-            Some((grant, expires_at)) if now < expires_at => check_parent(&grant, roster).map(|()| grant),
+            Some((grant, expires_at)) if now < expires_at => {
+                check_parent(&grant, roster).map(|()| grant)
+            }
             Some(_) => Err(S3Error::new(Code::ExpiredToken)),
             None => Err(S3Error::because(Code::InvalidToken, UNKNOWN_TOKEN)),
         }
@@ -130,7 +137,9 @@ impl SessionIssuer {
     }
 
     fn open(&self, token: &str, roster: &Roster) -> Option<(Arc<Grant>, UnixMillis)> {
-        self.keys().iter().find_map(|key| key.open(token, roster).or_else(|| key.open_scoped(token, roster)))
+        self.keys()
+            .iter()
+            .find_map(|key| key.open(token, roster).or_else(|| key.open_scoped(token, roster)))
     }
 
     fn keys(&self) -> RwLockReadGuard<'_, Vec<SessionKey>> {
@@ -259,7 +268,9 @@ impl SessionKey {
 
 fn check_parent(grant: &Grant, roster: &Roster) -> Result<(), S3Error> {
     match &grant.scoped {
-        Some(session) if !roster.backs(session) => Err(S3Error::because(Code::AccessDenied, PARENT_CHANGED)),
+        Some(session) if !roster.backs(session) => {
+            Err(S3Error::because(Code::AccessDenied, PARENT_CHANGED))
+        }
         _ => Ok(()),
     }
 }
@@ -352,7 +363,10 @@ mod tests {
         for at in 0..token.len() {
             let mut changed = token.clone();
             changed.replace_range(at..=at, if &token[at..=at] == "A" { "B" } else { "A" });
-            assert!(issuer.open(&changed, &roster).is_none() && issuer.open(&token[..at], &roster).is_none());
+            assert!(
+                issuer.open(&changed, &roster).is_none()
+                    && issuer.open(&token[..at], &roster).is_none()
+            );
         }
     }
 

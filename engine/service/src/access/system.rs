@@ -217,7 +217,8 @@ mod tests {
 
     #[test]
     fn no_request_names_a_system_object() {
-        let grant = Grant { protected: folders(), ..Grant::left_to_origin(Signer::Node).as_ref().clone() };
+        let grant =
+            Grant { protected: folders(), ..Grant::left_to_origin(Signer::Node).as_ref().clone() };
         for (request, is_admitted) in [
             ("GET /lake/devices/a", false),
             ("HEAD /lake/%64evices/a", false),

@@ -52,8 +52,9 @@ pub(super) async fn list_folders(call: Call) -> Result<Response> {
 
 fn check_owner(call: &Call) -> Result<()> {
     if !call.key.is_system_admin() {
-        return Err(Kind::Forbidden
-            .error("this needs an access key with the mode admin and without buckets or prefixes"));
+        return Err(Kind::Forbidden.error(
+            "this needs an access key with the mode admin and without buckets or prefixes",
+        ));
     }
     Ok(())
 }

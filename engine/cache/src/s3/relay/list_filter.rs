@@ -114,7 +114,8 @@ async fn read(
         let part = part?;
         let bytes = list.len() + part.len();
         if bytes > LIST_BYTES_MAX {
-            let cause = format!("its list is longer than {LIST_BYTES_MAX} bytes; request smaller pages");
+            let cause =
+                format!("its list is longer than {LIST_BYTES_MAX} bytes; request smaller pages");
             return Err(OriginError::broken(cause));
         }
         if !room.try_grow_to(shard, bytes) {

@@ -10,7 +10,8 @@ use quick_xml::escape::unescape;
 use quick_xml::events::Event;
 
 /// The children of a listing that name a key or a common prefix.
-const ENTRIES: [&[u8]; 5] = [b"Contents", b"CommonPrefixes", b"Version", b"DeleteMarker", b"Upload"];
+const ENTRIES: [&[u8]; 5] =
+    [b"Contents", b"CommonPrefixes", b"Version", b"DeleteMarker", b"Upload"];
 
 struct Element<'a> {
     name: Vec<u8>,
@@ -46,7 +47,8 @@ pub(super) fn without(list: &[u8], is_hidden: impl Fn(&str) -> bool) -> Option<V
     }
     // Without a marker, a client of ListObjects goes on after the last key that it sees.
     let is_truncated = field(b"IsTruncated").is_some_and(|it| it.content.trim_ascii() == b"true");
-    let has_marker = children.iter().any(|it| it.name.starts_with(b"Next") && !it.content.is_empty());
+    let has_marker =
+        children.iter().any(|it| it.name.starts_with(b"Next") && !it.content.is_empty());
     if let Some(key) = hidden_last_key.filter(|_| is_truncated && !has_marker) {
         let end = root.content.len();
         let place = field(b"NextMarker").map_or(end..end, |empty| empty.outer.clone());
@@ -104,7 +106,8 @@ mod tests {
 
     fn shown(content: &str) -> Option<String> {
         let list = format!("<?xml version=\"1.0\"?>\n<R xmlns=\"x\">{content}</R>");
-        let shown = String::from_utf8(without(list.as_bytes(), |key| key.starts_with("s&/"))?).ok()?;
+        let shown =
+            String::from_utf8(without(list.as_bytes(), |key| key.starts_with("s&/"))?).ok()?;
         Some(shown.split_once("\"x\">")?.1.strip_suffix("</R>")?.to_owned())
     }
 
@@ -126,7 +129,8 @@ mod tests {
 
     #[test]
     fn a_page_that_loses_its_last_key_still_leads_to_the_next() {
-        let (more, last) = ("<IsTruncated>true</IsTruncated>", "<Contents><Key>s%26/z</Key></Contents>");
+        let (more, last) =
+            ("<IsTruncated>true</IsTruncated>", "<Contents><Key>s%26/z</Key></Contents>");
         let expected = Some(format!("{more}<NextMarker>s%26/z</NextMarker>"));
         assert_eq!(shown(&format!("{more}{last}")), expected);
         assert_eq!(shown(&format!("{more}<NextMarker/>{last}")), expected);

@@ -225,7 +225,9 @@ fn check_option(name: &str, value: &[u8]) -> Result<(), S3Error> {
         // MinIO unpacks such an upload into keys that the archive names.
         metadata != "snowball-auto-extract"
     } else {
-        !gives_access(&name, value) && !name.ends_with("copy-source") && !REFUSED_OPTIONS.iter().any(|part| name.contains(part))
+        !gives_access(&name, value)
+            && !name.ends_with("copy-source")
+            && !REFUSED_OPTIONS.iter().any(|part| name.contains(part))
     };
     if is_allowed { Ok(()) } else { Err(refusal(NOT_AN_OBJECT_OPERATION)) }
 }

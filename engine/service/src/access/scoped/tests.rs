@@ -46,12 +46,19 @@ impl KeysInBody for Option<Vec<String>> {
 fn a_token_opens_only_unchanged_unexpired_and_with_its_secret() {
     let (issuer, session) = (SessionIssuer::new(None).unwrap(), session(&[("b", "é/", ReadOnly)]));
     let token = issuer.issue_scoped(&session).unwrap().session_token.unwrap();
-    let refusal = |token: &str, now| issuer.open_scoped(token, &Roster::default(), UnixMillis(now)).unwrap_err().code;
+    let refusal = |token: &str, now| {
+        issuer.open_scoped(token, &Roster::default(), UnixMillis(now)).unwrap_err().code
+    };
     let grant = issuer.open_scoped(&token, &Roster::default(), UnixMillis(9)).unwrap();
     assert_eq!(**grant.scoped.as_ref().unwrap(), session);
     assert!(!grant.scope.covers_bucket("b"), "code that ignores the grants allows nothing");
     assert_eq!(refusal(&token, 10), Code::ExpiredToken);
-    assert!(SessionIssuer::new(None).unwrap().open_scoped(&token, &Roster::default(), UnixMillis(0)).is_err());
+    assert!(
+        SessionIssuer::new(None)
+            .unwrap()
+            .open_scoped(&token, &Roster::default(), UnixMillis(0))
+            .is_err()
+    );
     for at in 0..token.len() {
         let other = if &token[at..=at] == "1" { "2" } else { "1" };
         let changed = [&token[..at], other, &token[at + 1..]].concat();
