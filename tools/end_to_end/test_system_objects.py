@@ -5,6 +5,7 @@ import socket
 import boto3
 import botocore
 import botocore.config
+import botocore.exceptions
 import pytest
 import requests
 
@@ -45,7 +46,6 @@ ALLOWED = {
     "reader": set(),
     "scoped to the bucket": set(),
     "scoped to a database": {"database"},
-    "session": set(),
     "public": set(),
 }
 READS_ONLY = {"reader", "public"}
@@ -128,6 +128,16 @@ def test_a_wider_listing_has_every_other_object_on_pages_of_any_size(lake, name,
         assert [key for key in listed if key and not key.endswith(".new")] == ORDINARY_OBJECTS
     folders = pages.paginate(Bucket="lake", Prefix="nilas/", Delimiter="/").search("CommonPrefixes[].Prefix")
     assert list(folders) == ["nilas/tables/"]
+
+
+def test_a_session_for_the_bucket_reaches_no_system_object(lake):
+    """A directory refuses every vended key, so only the message shows that the node has refused first."""
+    s3 = client(lake, "session")
+    for key in SYSTEM_OBJECTS + ORDINARY_OBJECTS:
+        for operation in (s3.get_object, s3.put_object, s3.delete_object):
+            with pytest.raises(botocore.exceptions.ClientError) as refused:
+                operation(Bucket="lake", Key=key)
+            assert ("system objects" in str(refused.value)) == (key in SYSTEM_OBJECTS), refused.value
 
 
 def test_a_restricted_admin_creates_the_bucket_but_does_not_change_it(lake):
