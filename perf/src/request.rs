@@ -101,6 +101,12 @@ impl Target {
         Target::new(path, request.into_bytes(), Expected::Any)
     }
 
+    /// The same request with further header lines.
+    pub(crate) fn with_headers(self, lines: &str) -> Target {
+        let head = &self.request[..self.request.len() - 2];
+        Target { request: [head, lines.as_bytes(), b"\r\n"].concat().into(), ..self }
+    }
+
     /// The same GET of a whole object, for one range. No signature covers the `range` header.
     pub(crate) fn with_range(&self, ByteRange { start, end }: ByteRange) -> Target {
         let Expected::Body(bytes) = &self.expected else { unreachable!("only a GET has a range") };

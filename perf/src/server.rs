@@ -31,7 +31,7 @@ use crate::round::Observer;
 use crate::tls::TlsPeer;
 
 pub(crate) use bare::start_bare_servers;
-pub(crate) use metric::{MetricsPage, ORIGIN_REQUESTS, admin_page, admin_post};
+pub(crate) use metric::{MetricsPage, ORIGIN_REQUESTS, admin_page, admin_post, owner_header};
 pub(crate) use nginx::{start_nginx, start_slice_cache, start_warm_slice_cache};
 pub(crate) use nginx::{start_relay, start_tls_nginx, start_tls_relay};
 pub(crate) use node::{NodeOrigin, NodePlan, start_node, start_tls_node};

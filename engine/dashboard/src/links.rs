@@ -47,7 +47,7 @@ pub(crate) fn other_ports(links: &Value) -> String {
 /// What one signs in to the page with.
 fn needs(page: Page, config: &Config) -> Option<&'static str> {
     match page {
-        Page::Node => config.server.admin_token.as_ref().map(|_| "admin"),
+        Page::Node => Some("admin"),
         Page::Sql | Page::Workers => Some("key"),
     }
 }

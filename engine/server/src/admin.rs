@@ -15,6 +15,7 @@ mod live;
 pub(crate) mod metrics;
 mod order;
 mod overview;
+mod owner;
 mod pacer;
 mod purge;
 mod query;
@@ -40,12 +41,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
-use nilas_base::{Clock, Glob, Monotonic};
+use nilas_base::{Clock, Glob, Monotonic, Secret, random_bytes};
 use nilas_block::Blocks;
 use nilas_net::peer::MemberState;
+use nilas_service::admin::GENERATED_TOKEN_BYTES;
 use nilas_service::settings::Prices;
 use nilas_service::tls::CurrentAcceptor;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UnixListener};
 
 pub use lifecycle::{Lifecycle, Phase};
 pub(crate) use listener::CONNECTIONS_MAX;
@@ -139,6 +141,8 @@ pub struct AdminState {
     reachability: Reachability,
     watchdog: Watchdog,
     configured: RwLock<Configured>,
+    /// In force while `server.admin_token` is not set.
+    generated_token: Secret,
     start_time_s: u64,
     prices: Prices,
     buckets_allow: Vec<Glob>,
@@ -154,12 +158,14 @@ pub struct AdminState {
 
 impl AdminState {
     /// The state of a node that starts now with `config`.
-    pub fn new(config: &Config, lifecycle: Lifecycle, clock: Clock) -> Arc<AdminState> {
-        Arc::new(AdminState {
+    pub fn new(config: &Config, lifecycle: Lifecycle, clock: Clock) -> io::Result<Arc<AdminState>> {
+        let random = random_bytes::<{ GENERATED_TOKEN_BYTES / 2 }>()?;
+        Ok(Arc::new(AdminState {
             lifecycle,
             node: OnceLock::new(),
             access: OnceLock::new(),
             configured: RwLock::new(Configured::new(config, Default::default())),
+            generated_token: Secret::new(hex::encode(random)),
             start_time_s: clock.wall().0 / 1000,
             prices: config.prices.clone(),
             buckets_allow: config.buckets.allow.clone(),
@@ -174,7 +180,7 @@ impl AdminState {
             reachability: Reachability::new(clock.clone()),
             watchdog: Watchdog::default(),
             clock,
-        })
+        }))
     }
 
     /// The process's phase. A member is also starting until it has caught up, and draining from a drain on.
@@ -217,13 +223,16 @@ impl AdminState {
 /// A bound admin port; connections wait until it serves.
 pub struct AdminPort {
     listener: TcpListener,
+    token_socket: Option<UnixListener>,
     tls: Option<CurrentAcceptor>,
 }
 
 impl AdminPort {
     /// Listens on `address`; inside a tokio runtime.
     pub async fn bind(address: SocketAddr) -> io::Result<AdminPort> {
-        Ok(AdminPort { listener: TcpListener::bind(address).await?, tls: None })
+        let listener = TcpListener::bind(address).await?;
+        let token_socket = owner::bind(listener.local_addr()?)?;
+        Ok(AdminPort { listener, token_socket, tls: None })
     }
 
     /// The same port, accepting only TLS.
@@ -240,7 +249,7 @@ impl AdminPort {
     /// Serves until the future is dropped; on a current-thread runtime, whose CPU time is what is paced.
     pub async fn serve(self, state: Arc<AdminState>) {
         let serving = listener::serve(self.listener, self.tls, Arc::clone(&state), CONNECTIONS_MAX);
-        tokio::join!(serving, watchdog::run(&state));
+        tokio::join!(serving, owner::serve(self.token_socket, &state), watchdog::run(&state));
     }
 }
 

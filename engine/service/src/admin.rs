@@ -1,15 +1,37 @@
-//! Who may see the pages of an admin port: the holder of `server.admin_token`,
-//! or without one, anybody who does not come by a domain name.
+//! The admin token: how a request proves that it has it, and how a client gets the one that a node has generated.
+//! Only metrics need no token where none is configured.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use http::{HeaderMap, Response, StatusCode, header};
 use nilas_base::Secret;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
+use tokio::io::AsyncReadExt;
+use tokio::net::UnixStream;
 
-/// The response to a request that may not see a page which `server.admin_token` protects.
-pub fn refusal(headers: &HeaderMap, token: Option<&Secret>) -> Option<Response<String>> {
+/// The length of a generated token, in hexadecimal digits.
+pub const GENERATED_TOKEN_BYTES: usize = 64;
+/// A node responds at once, unless it is frozen or its admin port has not started.
+const TOKEN_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// The abstract Unix socket on which the node with this admin port gives its owner the generated token.
+pub fn token_socket_name(admin: SocketAddr) -> Option<String> {
+    admin.ip().is_loopback().then(|| format!("nilas-admin-{admin}"))
+}
+
+/// The token that the node with this admin port has generated, if it runs here and gives the token to this process.
+/// A restart changes the token, so ask for each request.
+pub async fn generated_token(admin: SocketAddr) -> Option<Secret> {
+    let mut stream = UnixStream::connect(format!("\0{}", token_socket_name(admin)?)).await.ok()?;
+    let mut token = [0; GENERATED_TOKEN_BYTES];
+    tokio::time::timeout(TOKEN_WAIT_MAX, stream.read_exact(&mut token)).await.ok()?.ok()?;
+    token.iter().all(u8::is_ascii_hexdigit).then(|| Secret::new(String::from_utf8_lossy(&token)))
+}
+
+/// The response to a request that may not read the metrics. `token` is `server.admin_token`.
+pub fn metrics_refusal(headers: &HeaderMap, token: Option<&Secret>) -> Option<Response<String>> {
     let response = Response::builder().header(header::CONTENT_TYPE, "text/plain; charset=utf-8");
     let (response, message) = match token {
         Some(token) if !bears(headers, token) => (

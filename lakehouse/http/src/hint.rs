@@ -1,7 +1,8 @@
 //! Commit hints: tells the node's admin port that a table has changed, so that it warms the new files at once.
 //! No request waits for a hint. One that is lost only delays the node until its next poll.
-//! Without a `hint_secret`, it goes to a route that `server.admin_token` protects, and is signed with that token.
+//! Without a `hint_secret`, it goes to a route that the admin token protects, and is signed with that token.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use serde_json::json;
 use sha2::Sha256;
 use tokio::sync::Semaphore;
 
-use crate::{AdminToken, Transport};
+use crate::{AdminToken, Transport, node_token};
 
 /// Further hints are dropped.
 const HINTS_IN_FLIGHT_MAX: usize = 64;
@@ -29,6 +30,8 @@ const HEAT_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Hints {
     /// The admin port's URL, without a path.
     url: String,
+    /// `server.admin`.
+    admin: SocketAddr,
     admin_token: Arc<OnceLock<AdminToken>>,
     transport: Transport,
     in_flight: Arc<Semaphore>,
@@ -50,7 +53,7 @@ impl Hints {
         let scheme = if is_tls { "https" } else { "http" };
         let url = format!("{scheme}://{authority}");
         let in_flight = Arc::new(Semaphore::new(HINTS_IN_FLIGHT_MAX));
-        Hints { url, admin_token: Arc::default(), transport, in_flight, clock }
+        Hints { url, admin, admin_token: Arc::default(), transport, in_flight, clock }
     }
 
     /// Supplies `server.admin_token`. Only the first call has an effect.
@@ -60,27 +63,18 @@ impl Hints {
 
     /// Starts to send a hint.
     pub fn send(&self, catalog: &CatalogSettings, name: &TableName) {
-        let (route, secret) = match &catalog.hint_secret {
-            Some(secret) => ("events", Some(secret.clone())),
-            None if !catalog.wants(name) => return,
-            None => ("refresh", self.admin_token.get().and_then(|token| token.borrow().clone())),
-        };
+        if catalog.hint_secret.is_none() && !catalog.wants(name) {
+            return;
+        }
         let Ok(permit) = Arc::clone(&self.in_flight).try_acquire_owned() else { return };
         let body =
             json!({"catalog": catalog.name, "namespace": name.namespace.0, "table": name.name});
-        let body = body.to_string();
-        let mut request = Request::post(format!("{}/admin/catalog/{route}", self.url))
-            .header(CONTENT_TYPE, "application/json");
-        if let Some(secret) = secret {
-            request = request.header("x-nilas-signature", self.signature(&secret, &body));
-        }
-        let Ok(request) = request.body(body.into()) else { return };
-        let sending = tokio::time::timeout(HINT_TIMEOUT, self.transport.clone().send(request));
+        let (hints, hint_secret) = (self.clone(), catalog.hint_secret.clone());
         tokio::spawn(async move {
-            let failure = match sending.await {
-                Ok(Ok(response)) if response.status().is_success() => return,
-                Ok(Ok(response)) => format!("status {}", response.status()),
-                Ok(Err(error)) => error.to_string(),
+            let sending = hints.post(hint_secret, body.to_string());
+            let failure = match tokio::time::timeout(HINT_TIMEOUT, sending).await {
+                Ok(Ok(())) => return,
+                Ok(Err(failure)) => failure,
                 Err(error) => error.to_string(),
             };
             drop(permit);
@@ -90,12 +84,30 @@ impl Hints {
         });
     }
 
+    async fn post(&self, hint_secret: Option<Secret>, body: String) -> Result<(), String> {
+        let (route, secret) = match hint_secret {
+            Some(secret) => ("events", Some(secret)),
+            None => ("refresh", self.token().await),
+        };
+        let mut request = Request::post(format!("{}/admin/catalog/{route}", self.url))
+            .header(CONTENT_TYPE, "application/json");
+        if let Some(secret) = secret {
+            request = request.header("x-nilas-signature", self.signature(&secret, &body));
+        }
+        let request = request.body(body.into()).map_err(|error| error.to_string())?;
+        let response = self.transport.clone().send(request).await;
+        match response.map_err(|error| error.to_string())?.status() {
+            status if status.is_success() => Ok(()),
+            status => Err(format!("status {status}")),
+        }
+    }
+
     /// The node's response to `GET /admin/heat?{parameters}`, unless it fails or is slow. The request is signed like
     /// a hint, with its path and query in place of the body.
     pub async fn heat(&self, parameters: &str) -> Option<serde_json::Value> {
         let target = format!("/admin/heat?{parameters}");
         let mut request = Request::get(format!("{}{target}", self.url));
-        if let Some(token) = self.admin_token.get().and_then(|token| token.borrow().clone()) {
+        if let Some(token) = tokio::time::timeout(HEAT_TIMEOUT, self.token()).await.ok()? {
             request = request.header("x-nilas-signature", self.signature(&token, &target));
         }
         let sending = self.transport.clone().send(request.body(String::new().into()).ok()?);
@@ -104,6 +116,10 @@ impl Hints {
             return None;
         }
         serde_json::from_slice(&response.into_body().bytes().await.ok()?).ok()
+    }
+
+    async fn token(&self) -> Option<Secret> {
+        node_token(self.admin_token.get()?, self.admin).await
     }
 
     fn signature(&self, secret: &Secret, body: &str) -> String {

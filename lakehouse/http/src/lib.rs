@@ -15,5 +15,5 @@ pub use hint::Hints;
 pub use listener::{Activity, Listener};
 pub use metrics::metrics_refusal;
 pub use program::{Failure, Program, Startup, print};
-pub use reload::AdminToken;
+pub use reload::{AdminToken, node_token};
 pub use transport::Transport;

@@ -22,5 +22,5 @@ pub fn metrics_refusal(
         );
         return Some((StatusCode::FORBIDDEN, message).into_response());
     }
-    nilas_service::admin::refusal(headers, token.as_ref()).map(IntoResponse::into_response)
+    nilas_service::admin::metrics_refusal(headers, token.as_ref()).map(IntoResponse::into_response)
 }

@@ -1,6 +1,7 @@
 //! Follows the configuration's files, as the node does, so that a revoked credential stops working in both.
 //! Credentials, the admin token, the TLS paths and the log level are applied; the rest needs a restart.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +21,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// `server.admin_token`, which a reload can change.
 pub type AdminToken = watch::Receiver<Option<Secret>>;
+
+/// The token for a request to the node's admin port at `admin`: the configured one, or else the node's own.
+pub async fn node_token(configured: &AdminToken, admin: SocketAddr) -> Option<Secret> {
+    let token = configured.borrow().clone();
+    match token {
+        Some(token) => Some(token),
+        None => nilas_service::admin::generated_token(admin).await,
+    }
+}
 
 impl Startup {
     /// Starts the tasks that apply changed files and SIGHUP, on the current runtime.

@@ -11,7 +11,7 @@ use crate::load::{Pace, Phases, Stream};
 use crate::request::Target;
 use crate::round::Observer;
 use crate::run::{Metric, NGINX, NILAS};
-use crate::server::{NodePlan, Server, start_nginx, start_node, start_tls_node};
+use crate::server::{NodePlan, Server, owner_header, start_nginx, start_node, start_tls_node};
 use crate::statistic::median;
 use crate::testbed::{Testbed, shuffled};
 
@@ -196,7 +196,9 @@ pub(super) fn lengthened(testbed: &Testbed, factor: u32) -> Phases {
 
 /// Asks the admin port for each of `pages` once a second.
 pub(super) fn each_second(node: &Server, pages: &[&str]) -> Stream {
-    let targets: Vec<Target> = pages.iter().copied().map(Target::page).collect();
-    let stream = Stream::of_targets(node.admin().expect("a node has an admin port"), &targets);
+    let admin = node.admin().expect("a node has an admin port");
+    let proof = owner_header(admin);
+    let targets: Vec<Target> = pages.iter().map(|it| Target::page(it).with_headers(&proof)).collect();
+    let stream = Stream::of_targets(admin, &targets);
     Stream { pace: Pace::Constant(pages.len() as f64), connections: pages.len(), ..stream }
 }

@@ -3,7 +3,11 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{self, UnixStream};
 use std::time::Duration;
+
+use nilas_service::admin::token_socket_name;
 
 use crate::error::{Doing, Error, Result};
 
@@ -61,7 +65,12 @@ impl From<String> for MetricsPage {
 /// The body of a page of the admin port.
 pub(crate) fn admin_page(admin: SocketAddr, path: &str, token: Option<&str>) -> Result<String> {
     let mut request = format!("GET {path} HTTP/1.1\r\nhost: {admin}\r\nconnection: close\r\n");
-    request.extend(token.map(|token| format!("authorization: Bearer {token}\r\n")));
+    match token {
+        Some(token) => request += &format!("authorization: Bearer {token}\r\n"),
+        // A scrape needs no token, and must cost the node no more than that of Prometheus.
+        None if path == "/metrics" => {}
+        None => request += &owner_header(admin),
+    }
     let page = exchange(admin, &(request + "\r\n"), ANSWER_MAX)?;
     match page.split(' ').nth(1).unwrap_or("none") {
         "200" => Ok(page.split_once("\r\n\r\n").unwrap_or_default().1.to_owned()),
@@ -75,8 +84,9 @@ pub(crate) fn admin_page(admin: SocketAddr, path: &str, token: Option<&str>) -> 
 pub(crate) fn admin_post(admin: SocketAddr, path: &str, body: &serde_json::Value) -> Result<()> {
     let body = body.to_string();
     let request = format!(
-        "POST {path} HTTP/1.1\r\nhost: {admin}\r\nconnection: close\r\n\
+        "POST {path} HTTP/1.1\r\nhost: {admin}\r\nconnection: close\r\n{}\
          content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+        owner_header(admin),
         body.len()
     );
     let response = exchange(admin, &request, COMMAND_TIME_MAX)?;
@@ -84,6 +94,17 @@ pub(crate) fn admin_post(admin: SocketAddr, path: &str, body: &serde_json::Value
         return Ok(());
     }
     Err(Error::Answer(format!("POST {path} failed:\n{response}")))
+}
+
+/// The header line with the token that a local node has generated. Empty if it gives out none.
+pub(crate) fn owner_header(admin: SocketAddr) -> String {
+    let ask = || {
+        let socket = net::SocketAddr::from_abstract_name(token_socket_name(admin)?).ok()?;
+        let stream = UnixStream::connect_addr(&socket).ok()?;
+        stream.set_read_timeout(Some(ANSWER_MAX)).ok()?;
+        std::io::read_to_string(stream).ok().filter(|token| !token.is_empty())
+    };
+    ask().map(|token| format!("authorization: Bearer {token}\r\n")).unwrap_or_default()
 }
 
 fn exchange(admin: SocketAddr, request: &str, time_max: Duration) -> Result<String> {

@@ -1,6 +1,7 @@
 //! The client of a node's admin port: one request per connection, with a timeout and no retry.
 //! The node's error messages are passed on to the user.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
-use nilas_base::human_duration;
+use nilas_base::{Secret, human_duration};
 use nilas_origin::{Connector, Endpoint, FetchError, OriginError};
 use serde_json::{Value, json};
 
@@ -103,7 +104,6 @@ impl NodesArguments {
 
 impl TokenArguments {
     pub(crate) fn read(&self) -> Result<Option<String>, Failure> {
-        let variable = |name| std::env::var(name).ok();
         let token = self.token.clone().or_else(|| TOKEN_VARIABLES.into_iter().find_map(variable));
         let fallback = variable("NILAS_SERVER_ADMIN_TOKEN_FILE").filter(|_| token.is_none());
         let Some(path) = self.token_file.clone().or(fallback.map(PathBuf::from)) else {
@@ -149,6 +149,7 @@ where
 pub(crate) struct AdminPort {
     endpoint: Endpoint,
     connector: Connector,
+    /// Without one, each request uses the node's generated token.
     token: Option<HeaderValue>,
     timeout: Duration,
 }
@@ -260,7 +261,8 @@ impl AdminPort {
                 let problem =
                     if self.token.is_some() { "refuses the token" } else { "needs a token" };
                 Err(Exit::Denied.because(format!(
-                    "{host} {problem}; give server.admin_token in NILAS_ADMIN_TOKEN or --token-file"
+                    "{host} {problem}; give server.admin_token in NILAS_ADMIN_TOKEN or --token-file. A node \
+                     without that setting admits only its own user and root, from its own machine or container"
                 )))
             }
             // The XML of the S3 port, or a web page.
@@ -271,10 +273,34 @@ impl AdminPort {
         }
     }
 
+    /// The node's generated token, if it gives that to this process, and the address that it is for.
+    pub(crate) async fn generated_token(&self) -> Result<Option<(SocketAddr, Secret)>, String> {
+        let hosts: Vec<IpAddr> = match self.endpoint.host() {
+            "localhost" => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
+            host => host.parse().into_iter().collect(),
+        };
+        for address in hosts.into_iter().map(|host| SocketAddr::new(host, self.endpoint.port())) {
+            let asking = nilas_service::admin::generated_token(address);
+            match tokio::time::timeout(self.timeout, asking).await {
+                Ok(Some(token)) => return Ok(Some((address, token))),
+                Ok(None) => {}
+                Err(_) => return Err(format!("timed out after {}", human_duration(self.timeout))),
+            }
+        }
+        Ok(None)
+    }
+
     async fn exchange(&self, path: &str, body: Option<&Value>) -> Result<Response<String>, String> {
         let mut request = Request::get(path).header(HOST, self.host());
+        let mut endpoint = self.endpoint.clone();
         if let Some(token) = &self.token {
             request = request.header(AUTHORIZATION, token);
+        } else if let Some((address, token)) = self.generated_token().await? {
+            request = request.header(AUTHORIZATION, format!("Bearer {}", token.expose()));
+            // Another user may listen on the other address of `localhost`. With TLS, the certificate rules that out.
+            if endpoint.to_string().starts_with("http:") {
+                endpoint = Endpoint::parse(&format!("http://{address}"))?;
+            }
         }
         if body.is_some() {
             request = request.method(Method::POST).header(CONTENT_TYPE, "application/json");
@@ -282,7 +308,7 @@ impl AdminPort {
         let body = Full::<Bytes>::from(body.map(Value::to_string).unwrap_or_default());
         let request = request.body(body).map_err(|error| error.to_string())?;
         let fetch =
-            self.connector.fetch(&self.endpoint, request, RESPONSE_BYTES_MAX, Some(self.timeout));
+            self.connector.fetch(&endpoint, request, RESPONSE_BYTES_MAX, Some(self.timeout));
         let response = fetch.await.map_err(|error| match error {
             FetchError::Connect(OriginError::Unreachable { cause, .. }) => {
                 cause.replace("ca_bundle", "--ca-bundle")

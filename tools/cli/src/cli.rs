@@ -29,6 +29,7 @@ use crate::share::ShareArguments;
 use crate::sql::{IngestArguments, SqlArguments};
 use crate::status::StatusArguments;
 use crate::tables::{HeatArguments, TablesArguments, WarmArguments};
+use crate::token::GeneratedTokenArguments;
 use crate::top::TopArguments;
 use crate::trace::RecordArguments;
 use crate::up::UpArguments;
@@ -152,6 +153,12 @@ enum Command {
     /// Record which byte ranges clients read
     #[command(subcommand)]
     Trace(Trace),
+    /// Print the admin token that a node without server.admin_token has generated
+    ///
+    /// It changes at each start. Only the node's user and root get it, and other commands
+    /// find it by themselves.
+    #[command(verbatim_doc_comment, after_help = examples(&["token", "token --admin http://127.0.0.1:9011"]))]
+    Token(GeneratedTokenArguments),
     /// Show the contents of a cache device, write-back store or vector index, even while it is in use
     #[command(after_help = examples(&["inspect /var/cache/nilas", "inspect /var/cache/nilas --area 0 --segment 3", "inspect /var/lib/nilas/nilas.store"]))]
     Inspect(InspectArguments),
@@ -282,6 +289,7 @@ fn execute(command: Command, json: bool) -> Result<Report, Failure> {
         Command::Share(it) => block_on(it.run(json)),
         Command::Credential(it) => it.run(json),
         Command::Trace(Trace::Record(it)) => block_on(it.run(json)),
+        Command::Token(it) => block_on(it.run(json)),
         Command::Inspect(it) => it.run(json),
         Command::Cache(it) => it.run(json),
         Command::Demo(it) => Err(it.exec(json)),

@@ -24,6 +24,7 @@ mod share;
 mod sql;
 mod status;
 mod tables;
+mod token;
 mod top;
 mod trace;
 mod up;

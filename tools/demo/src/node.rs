@@ -71,7 +71,7 @@ pub(crate) fn serve_admin(config: &Config, node: &Node) -> std::io::Result<Strin
     let url = admin::dashboard_url(port.address()?, false);
     let lifecycle = Lifecycle::default();
     lifecycle.advance(Phase::Ready);
-    let state = AdminState::new(config, lifecycle, Clock::system());
+    let state = AdminState::new(config, lifecycle, Clock::system())?;
     state.show(node);
     std::thread::spawn(move || runtime.block_on(port.serve(state)));
     Ok(url)

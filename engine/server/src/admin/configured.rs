@@ -37,6 +37,15 @@ impl AdminState {
             Configured::new(config, reload.clone());
     }
 
+    /// The token that the port accepts.
+    pub(super) fn token(&self) -> Secret {
+        self.configured().token.clone().unwrap_or_else(|| self.generated_token.clone())
+    }
+
+    pub(super) fn has_configured_token(&self) -> bool {
+        self.configured().token.is_some()
+    }
+
     pub(super) fn configured(&self) -> RwLockReadGuard<'_, Configured> {
         self.configured.read().expect("no holder panics")
     }

@@ -59,16 +59,9 @@ pub(super) async fn answer(State(state): State<Arc<AdminState>>, request: Reques
 /// protected like the admin pages, but signed with the token, which would otherwise be sent to a default address.
 pub(super) async fn refresh(State(state): State<Arc<AdminState>>, request: Request) -> Response {
     let Some(node) = state.node.get() else { return super::route::starting() };
-    let (token, headers) = (state.configured().token.clone(), request.headers().clone());
-    if token.is_none()
-        && let Some(response) = super::route::refusal(&headers, None)
-    {
-        return response;
-    }
+    let (token, headers) = (state.token(), request.headers().clone());
     let taken = order::read_bytes(request, REFRESH_EXAMPLE).await.and_then(|body| {
-        if let Some(token) = &token {
-            check_token(&headers, &body, token, state.clock.wall())?;
-        }
+        check_token(&headers, &body, &token, state.clock.wall())?;
         let Refresh { catalog, namespace, table } = order::parse(&body, REFRESH_EXAMPLE)?;
         let table = TableName { namespace: Namespace(namespace), name: table };
         let shown = table.to_string();
@@ -103,7 +96,7 @@ fn check_token(
     let value = headers.get(HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let signature = Signature::read(value, now).map_err(|it| (StatusCode::UNAUTHORIZED, it))?;
     if !signature.fits(token, body) {
-        let message = "the signature does not match the request body with server.admin_token";
+        let message = "the signature does not match the request body with the admin token; set the same server.admin_token for both processes";
         return Err((StatusCode::UNAUTHORIZED, message.to_owned()));
     }
     Ok(())

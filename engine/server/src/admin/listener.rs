@@ -31,7 +31,7 @@ pub(crate) const CONNECTIONS_MAX: usize = 256;
 /// How long a connection takes new requests; its last one may take as long again.
 pub(crate) const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 /// A pause after a failed accept: the process may be out of descriptors.
-const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A request that follows the last response on its connection sooner than this is sent back to back.
 const BACK_TO_BACK: Duration = Duration::from_millis(100);
 /// Reads for one request. A client that sends byte by byte would otherwise use CPU without being paced.

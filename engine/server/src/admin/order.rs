@@ -47,7 +47,7 @@ pub(super) fn refuse((status, message): Refusal) -> Response {
     (status, Json(json!({"error": message}))).into_response()
 }
 
-pub(super) fn is_json(headers: &HeaderMap) -> bool {
+fn is_json(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).is_some_and(|value| {
         let (kind, _) = value.split_once(';').unwrap_or((value, ""));
         kind.trim().eq_ignore_ascii_case("application/json")

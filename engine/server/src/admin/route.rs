@@ -1,5 +1,5 @@
 //! The pages. `/healthz`, `/readyz` and the dashboard's files are open to all, hints of catalogs are signed; the
-//! others ask for the token where one is configured.
+//! others ask for the token. Only a configured token guards the metrics.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -10,9 +10,8 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::{get, post};
 use axum::{Router, http};
-use nilas_base::Secret;
 use nilas_origin::OriginSnapshot;
-use nilas_service::admin::bears;
+use nilas_service::admin::{bears, metrics_refusal};
 use nilas_service::exposition::CONTENT_TYPE;
 use serde_json::json;
 
@@ -80,16 +79,17 @@ pub(super) fn lane(
     headers: &HeaderMap,
     is_back_to_back: bool,
 ) -> Lane {
-    let is_admitted =
-        |token: &Secret| bears(headers, token) || state.dashboard.has_admin_session(headers, token);
+    let is_admitted = || {
+        let token = state.token();
+        bears(headers, &token) || state.dashboard.has_admin_session(headers, &token)
+    };
     match path {
         _ if path.starts_with("/admin/catalog/") || nilas_dashboard::has(path) => Lane::Public,
         // Commits wait for a stream to be attached, and many databases may wake at once.
         _ if is_back_to_back && !path.starts_with("/admin/wal") => Lane::Bulk,
         "/healthz" | "/readyz" => Lane::Probe,
-        _ if state.configured().token.as_ref().is_some_and(|token| !is_admitted(token)) => {
-            Lane::Bulk
-        }
+        "/metrics" if !state.has_configured_token() => Lane::Scrape,
+        _ if !is_admitted() => Lane::Bulk,
         "/metrics" => Lane::Scrape,
         "/admin/tables" | "/admin/catalogs" | "/admin/heat" | "/admin/overview"
         | "/admin/residency" => Lane::Report,
@@ -103,21 +103,26 @@ async fn ask_for_token(
     request: Request,
     next: Next,
 ) -> Response {
-    let token = state.configured().token.clone();
-    if let Some(token) = &token
-        && hint::is_signed_heat_request(&request, token, state.clock.wall())
-    {
-        return next.run(request).await;
-    }
-    match refusal(request.headers(), token.as_ref()) {
+    match refusal(&state, &request) {
         Some(response) => response,
         None => next.run(request).await,
     }
 }
 
-/// The response to a request that may not see a page which `server.admin_token` protects.
-pub(crate) fn refusal(headers: &HeaderMap, token: Option<&Secret>) -> Option<Response> {
-    nilas_service::admin::refusal(headers, token).map(IntoResponse::into_response)
+/// The response to a request that may not use a guarded route.
+fn refusal(state: &AdminState, request: &Request) -> Option<Response> {
+    let (token, headers) = (state.token(), request.headers());
+    if bears(headers, &token) || hint::is_signed_heat_request(request, &token, state.clock.wall()) {
+        return None;
+    }
+    let message = if state.has_configured_token() {
+        "send Authorization: Bearer with the value of server.admin_token\n"
+    } else if request.uri().path() == "/metrics" {
+        return metrics_refusal(headers, None).map(IntoResponse::into_response);
+    } else {
+        "send Authorization: Bearer with the output of `nilas token`, or set server.admin_token and send that\n"
+    };
+    Some((StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], message).into_response())
 }
 
 async fn liveness(State(state): State<Arc<AdminState>>) -> (StatusCode, &'static str) {

@@ -14,7 +14,7 @@ use nilas_net::sigv4::Credentials;
 
 use super::{AdminState, record};
 
-/// Lets the routes that `server.admin_token` protects accept sessions, and records the requests that they refuse.
+/// Lets the routes that the admin token protects accept sessions, and records the requests that they refuse.
 pub(super) fn around(state: &Arc<AdminState>, guarded: Router) -> Router {
     let shared = Arc::clone(state);
     let routes = state.dashboard.with_sign_in(guarded, move |holder| secret(&shared, holder));
@@ -22,7 +22,7 @@ pub(super) fn around(state: &Arc<AdminState>, guarded: Router) -> Router {
 }
 
 fn secret(state: &AdminState, holder: &Holder) -> Option<Secret> {
-    let Holder::AccessKey(access_key) = holder else { return state.configured().token.clone() };
+    let Holder::AccessKey(access_key) = holder else { return Some(state.token()) };
     let roster = state.access.get()?.roster();
     roster.find(access_key).map(|credential| Secret::new(credential.secret))
 }

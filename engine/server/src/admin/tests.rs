@@ -56,7 +56,7 @@ struct Server {
 
 async fn serve(arguments: &[&str]) -> Server {
     let lifecycle = Lifecycle::default();
-    let state = AdminState::new(&config(arguments), lifecycle.clone(), Clock::system());
+    let state = AdminState::new(&config(arguments), lifecycle.clone(), Clock::system()).unwrap();
     let port = AdminPort::bind("127.0.0.1:0".parse().expect("an address")).await;
     let port = port.expect("loopback has a free port");
     let address = port.address().expect("it is bound");
@@ -117,7 +117,14 @@ impl Server {
         (status, serde_json::from_str(&body).unwrap_or(body.into()))
     }
 
+    /// Sends a request as the node's owner, who has the generated token.
     async fn ask(&self, method: &str, path: &str, headers: &str, body: &str) -> (u16, String) {
+        let token = nilas_service::admin::generated_token(self.address).await;
+        let proof = token.map(|it| format!("authorization: Bearer {}\r\n", it.expose()));
+        self.send(method, path, &(proof.unwrap_or_default() + headers), body).await
+    }
+
+    async fn send(&self, method: &str, path: &str, headers: &str, body: &str) -> (u16, String) {
         let mut stream = TcpStream::connect(self.address).await.expect("the port is open");
         let request = format!(
             "{method} {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n{headers}\r\n{body}"
@@ -249,6 +256,25 @@ async fn a_configured_token_guards_all_but_the_probes() {
     assert!(config.contains("\"server.admin_token\"") && !config.contains("t0ken"), "{config}");
 }
 
+#[tokio::test]
+async fn a_generated_token_guards_all_but_the_probes_and_metrics_until_one_is_configured() {
+    let server = serve(&[]).await;
+    server.show(Ok(String::new()));
+    for wrong in ["", "authorization: Bearer \r\n", "authorization: Bearer guess\r\n"] {
+        let (status, body) = server.send("GET", "/admin/stats", wrong, "").await;
+        assert!(status == 401 && body.contains("nilas token"), "{status} {body}");
+        assert_eq!(server.send("GET", "/metrics", wrong, "").await.0, 200);
+    }
+    let token = nilas_service::admin::generated_token(server.address).await.expect("an owner");
+    let proof = format!("authorization: Bearer {}\r\n", token.expose());
+    let (status, page) = server.send("GET", "/admin/config", &proof, "").await;
+    assert!(status == 200 && !page.contains(token.expose()), "{status} {page}");
+
+    server.state.reconfigure(&config(&["--server.admin_token=t0ken"]), &ReloadStatus::default());
+    assert_eq!(server.send("GET", "/admin/config", &proof, "").await.0, 401);
+    assert!(nilas_service::admin::generated_token(server.address).await.is_none());
+}
+
 const JSON: &str = "content-type: application/json\r\n";
 
 #[tokio::test]
@@ -297,14 +323,14 @@ async fn what_is_no_order_is_refused_in_json() {
 async fn silent_connections_lose_their_places() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
     let address = listener.local_addr().expect("it is bound");
-    let state = AdminState::new(&config(&[]), Lifecycle::default(), Clock::system());
+    let state = AdminState::new(&config(&[]), Lifecycle::default(), Clock::system()).unwrap();
     tokio::spawn(listener::serve(listener, None, state, 2));
     let mut silent = Vec::new();
     for _ in 0..4 {
         silent.push(TcpStream::connect(address).await.expect("the kernel queues it"));
     }
     let lifecycle = Lifecycle::default();
-    let state = AdminState::new(&config(&[]), lifecycle.clone(), Clock::system());
+    let state = AdminState::new(&config(&[]), lifecycle.clone(), Clock::system()).unwrap();
     let audit = AuditLog::default();
     let (status, _) = Server { address, state, lifecycle, audit }.get("/healthz", "").await;
     assert_eq!(status, 200, "a place came free");
@@ -371,16 +397,9 @@ async fn catalogs_are_shown_behind_the_token_and_hints_pass_by_it() {
 async fn a_web_page_cannot_use_a_route_that_changes_state() {
     let server = serve(&[]).await;
     server.show(Ok(String::new()));
-    let page =
-        ["sec-fetch-site: cross-site", "origin: http://example.com", "user-agent: Mozilla/5.0"];
-    for header in page {
-        let (status, body) = server.get("/admin/trace?recorder=1", &format!("{header}\r\n")).await;
-        assert!(status == 403 && body.contains("nilas trace record"), "{header}: {status} {body}");
-    }
-    // Another recorder would get 409 if one of those had started a trace.
-    for headers in ["", &format!("{}\r\n{JSON}", page[2])] {
-        assert_eq!(server.get("/admin/trace?recorder=2", headers).await.0, 200);
-    }
+    assert_eq!(server.send("GET", "/admin/trace?recorder=1", "", "").await.0, 401);
+    // Another recorder would get 409 if that had started a trace.
+    assert_eq!(server.get("/admin/trace?recorder=2", "").await.0, 200);
     for path in ["/admin/purge", "/admin/tables/warm", "/admin/heat/publish"] {
         let form = "content-type: text/plain\r\ncontent-length: 2\r\n";
         assert_eq!(server.ask("POST", path, form, "{}").await.0, 415, "{path}");

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use nilas_cache::telemetry::trace::{COLUMNS, UNFETCHED_TIME_MAX};
 
@@ -14,16 +14,7 @@ use super::AdminState;
 const LOST_HEADER: &str = "x-nilas-lost";
 
 /// Answers with the reads.
-pub(super) async fn answer(
-    State(state): State<Arc<AdminState>>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Response {
-    if state.configured().token.is_none() && could_be_cross_site(&headers) {
-        let refusal = "a web browser cannot start a trace; use `nilas trace record`, or send \
-                       Content-Type: application/json\n";
-        return (StatusCode::FORBIDDEN, refusal).into_response();
-    }
+pub(super) async fn answer(State(state): State<Arc<AdminState>>, uri: Uri) -> Response {
     let Some(node) = state.node.get() else { return super::route::starting() };
     let Some(recorder) = recorder(uri.query().unwrap_or_default()) else {
         let usage = "send /admin/trace?recorder=NUMBER, the same number each time\n";
@@ -42,16 +33,6 @@ pub(super) async fn answer(
         }
         Err(error) => (StatusCode::CONFLICT, format!("{error}\n")).into_response(),
     }
-}
-
-/// This GET changes state, so browsers must send the content type that the POST routes require, which another site cannot
-/// set. Browsers omit `Sec-Fetch-Site` for addresses such as `0.0.0.0`, but a page cannot hide their `User-Agent`.
-fn could_be_cross_site(headers: &HeaderMap) -> bool {
-    let agent = headers.get(header::USER_AGENT);
-    let is_browser = headers.contains_key("sec-fetch-site")
-        || headers.contains_key(header::ORIGIN)
-        || agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
-    is_browser && !super::order::is_json(headers)
 }
 
 fn recorder(query: &str) -> Option<u64> {

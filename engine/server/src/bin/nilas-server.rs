@@ -105,7 +105,7 @@ async fn live(
     let mut signals = Signals::new()?;
     let hangup = signal(SignalKind::hangup())?;
     let lifecycle = Lifecycle::default();
-    let state = AdminState::new(&config, lifecycle.clone(), Clock::system());
+    let state = AdminState::new(&config, lifecycle.clone(), Clock::system())?;
     let admin = AdminPort::bind(config.server.admin).await.map_err(|error| {
         format!("cannot listen on {} (server.admin): {error}", config.server.admin)
     })?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Request;
 use http::header::AUTHORIZATION;
+use nilas_http::node_token;
 use serde::Deserialize;
 
 use super::Maintenance;
@@ -36,8 +37,7 @@ async fn fetch(maintenance: &Maintenance) -> Option<BTreeMap<TableName, u64>> {
     let platform = &maintenance.platform;
     let url = format!("{}/admin/heat?limit={TABLES_MAX}", platform.node_admin_url());
     let mut request = Request::get(url);
-    let token = maintenance.admin_token.borrow().clone();
-    if let Some(token) = token {
+    if let Some(token) = node_token(&maintenance.admin_token, platform.config.server.admin).await {
         request = request.header(AUTHORIZATION, format!("Bearer {}", token.expose()));
     }
     let request = request.body(Bytes::new().into()).ok()?;

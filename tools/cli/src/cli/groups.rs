@@ -9,7 +9,7 @@ use clap::Command;
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Lakehouse", &["up", "env", "lake", "catalog"]),
     ("Setup", &["doctor", "config", "connect", "credential", "session", "share"]),
-    ("Monitoring", &["status", "top", "tables", "heat", "trace"]),
+    ("Monitoring", &["status", "top", "tables", "heat", "trace", "token"]),
     ("SQL", &["sql", "ingest"]),
     ("Worker", &["init", "check", "deploy", "queue", "backfill"]),
     ("Deployment", &["deployments", "history", "pause", "resume", "rollback", "undeploy"]),

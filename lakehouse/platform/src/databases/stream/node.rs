@@ -1,6 +1,7 @@
 //! The client for the WAL routes of the node's admin port.
 //! `query.node` may be a load balancer, since each member of a cluster accepts these requests.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Method, Request, Response, StatusCode};
 use nilas_base::{Clock, Monotonic};
-use nilas_http::{AdminToken, Transport};
+use nilas_http::{AdminToken, Transport, node_token};
 use nilas_origin::rules;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
@@ -27,6 +28,8 @@ const STATUS_TIME_MAX: Duration = Duration::from_secs(30);
 pub(super) struct Node {
     /// Of the admin port, without a path.
     url: String,
+    /// `server.admin`.
+    admin: SocketAddr,
     admin_token: AdminToken,
     transport: Transport,
     clock: Clock,
@@ -77,6 +80,7 @@ impl Node {
     pub(super) fn new(platform: &Platform, admin_token: AdminToken) -> Self {
         Self {
             url: platform.node_admin_url(),
+            admin: platform.config.server.admin,
             admin_token,
             transport: platform.transport.clone(),
             clock: platform.clock.clone(),
@@ -156,8 +160,7 @@ impl Node {
             .method(method)
             .uri(format!("{}/admin/wal{path}", self.url))
             .header(CONTENT_TYPE, "application/json");
-        let token = self.admin_token.borrow().clone();
-        if let Some(token) = token {
+        if let Some(token) = node_token(&self.admin_token, self.admin).await {
             request = request.header(AUTHORIZATION, format!("Bearer {}", token.expose()));
         }
         let body = body.map(|it| it.to_string()).unwrap_or_default();
@@ -187,7 +190,7 @@ fn read<T: DeserializeOwned>(response: &Response<Bytes>, action: &str) -> Result
             Err(_) => "its response is malformed; check server.admin".to_owned(),
         },
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-            "give nilas-platform the node's server.admin_token".to_owned()
+            "give nilas-platform the node's server.admin_token; set one if it has none".to_owned()
         }
         StatusCode::NOT_FOUND => "it runs an older release; upgrade it".to_owned(),
         _ => refusal().unwrap_or_else(|| format!("it responded with {status}")),

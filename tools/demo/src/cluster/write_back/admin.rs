@@ -4,9 +4,10 @@
 use std::error::Error;
 use std::time::Duration;
 
-use hyper::header::CONTENT_TYPE;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use hyper::{Method, Request};
 use nilas_base::Clock;
+use nilas_service::admin::generated_token;
 use object_store::ClientOptions;
 use object_store::client::{HttpClient, HttpConnector};
 use serde::Deserialize;
@@ -116,7 +117,10 @@ impl Admin {
         path: &str,
         body: String,
     ) -> Result<String, Box<dyn Error>> {
+        let address = self.url.trim_start_matches("http://").trim_end_matches('/').parse()?;
+        let token = generated_token(address).await.ok_or("the member gives out no admin token")?;
         let request = Request::builder().method(method).uri(format!("{}{path}", self.url));
+        let request = request.header(AUTHORIZATION, format!("Bearer {}", token.expose()));
         let request = request.header(CONTENT_TYPE, "application/json").body(body.into())?;
         let (response, body) = self.client.execute(request).await?.into_parts();
         let text = String::from_utf8_lossy(&body.bytes().await?).into_owned();
