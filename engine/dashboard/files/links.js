@@ -1,6 +1,6 @@
 // The pages of this lake, as the server's configuration names them.
 
-/** @typedef {{name: string, is_current: boolean, scheme: string, host: string | null, port: number, needs: string | null}} Link */
+/** @typedef {{name: string, is_current: boolean, scheme: string, host: string | null, port: number, needs: "key" | "admin"}} Link */
 
 /** @type {Promise<Link[]>} */
 export const links = fetch(new URL("links.json", import.meta.url)).then((response) => response.json()).catch(() => []);
@@ -16,5 +16,5 @@ export async function partners() {
   const all = await links;
   if (!all.some((link) => link.is_current && urlOf(link).origin === location.origin)) return [];
   const isBeside = (/** @type {URL} */ url) => url.hostname === location.hostname && url.protocol === location.protocol;
-  return all.filter((link) => !link.is_current && link.needs && isBeside(urlOf(link)));
+  return all.filter((link) => !link.is_current && isBeside(urlOf(link)));
 }

@@ -1,6 +1,7 @@
 // Polling and controls. One request is in flight at a time, and none while the tab is hidden or paused.
 
 import "./header.js";
+import { links } from "./links.js";
 import { liveQuery, showLive } from "./live.js";
 import { showQuery } from "./query.js";
 import { showResidency } from "./residency.js";
@@ -154,7 +155,7 @@ byId("next").onclick = () => state.overview && turnTo(state.overview.offset + st
 byId("defaults").onchange = showConfig;
 
 requireSignIn({
-  kind: "admin",
+  kind: (await links).find((link) => link.is_current)?.needs ?? "admin",
   probe: "admin/config",
   start() {
     state.isSignedIn = true;

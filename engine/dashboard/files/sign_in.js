@@ -63,8 +63,6 @@ async function judge(session) {
 async function findSession() {
   const own = await judge(stored(page.kind));
   if (own.status !== 401) return own;
-  // An admin port may have no token.
-  if (page.kind === "admin" && (await probe("")).status !== 401) return { session: null, status: 200, message: "" };
   const offers = (await partners()).map(async (link) => {
     const verdict = await judge((await sessionsOf(link)).find(({ kind }) => kind === page.kind));
     if (verdict.status === 401) throw new Error(verdict.message);
@@ -79,10 +77,10 @@ async function resume() {
   const { session, status, message } = await findSession();
   clearTimeout(timer);
   if (attempt !== attempts) return;
-  if (status === 401) return showForm(message);
-  if (session) store(session);
-  if (session?.kind === "key" && status === 403) return showForm(`you are signed in as ${session.owner}, but ${message}`);
-  enter(session, session ? `Session ${session.token}` : "");
+  if (!session || status === 401) return showForm(message);
+  store(session);
+  if (session.kind === "key" && status === 403) return showForm(`you are signed in as ${session.owner}, but ${message}`);
+  enter(session, `Session ${session.token}`);
 }
 
 /**
@@ -95,7 +93,7 @@ function enter(session, authorization) {
   form.hidden = true;
   show("rejection");
   show("owner", session?.owner ?? "");
-  find("sign-out", HTMLElement).hidden = !authorization;
+  find("sign-out", HTMLElement).hidden = false;
   page.start(session?.owner ?? "");
 }
 
@@ -116,7 +114,7 @@ function showForm(reason) {
 function refuse(reason) {
   if (phase !== "signed-in") return;
   if (current) refused.set(current.token, reason);
-  showForm(current || credentials.authorization ? reason : "");
+  showForm(reason);
   resume();
 }
 
@@ -183,6 +181,19 @@ function followOtherTab({ key }) {
   else if (phase === "form") resume();
 }
 
+/**
+ * Shows the fields for this page's kind of session, and as optional ones those that only other pages need.
+ * @param {import("./links.js").Link[]} others
+ */
+function showFields(others) {
+  for (const fields of form.querySelectorAll("div")) {
+    const { kind } = fields.dataset;
+    fields.hidden = kind !== page.kind && others.every(({ needs }) => needs !== kind);
+    fields.querySelectorAll("input").forEach((input) => (input.required = kind === page.kind));
+    fields.querySelectorAll("small").forEach((note) => (note.hidden = kind === page.kind));
+  }
+}
+
 /** @param {Page} description */
 export function requireSignIn(description) {
   page = description;
@@ -199,7 +210,7 @@ export function requireSignIn(description) {
   // The user may have signed in to another page meanwhile.
   window.onfocus = () => phase === "form" && resume();
   setInterval(() => current && current.expiresAt <= Date.now() && refuse(EXPIRED), EXPIRY_CHECK_MS);
-  partners().then((others) => (find("for-others", HTMLElement).hidden = others.every(({ needs }) => needs === page.kind)));
+  partners().then(showFields);
   show("sign-out-notice", sessionStorage.getItem(NOTICE) ?? []);
   sessionStorage.removeItem(NOTICE);
   resume();

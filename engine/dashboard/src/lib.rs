@@ -133,12 +133,14 @@ impl Dashboard {
         SignIn { page: self.page, sessions, find_secret: Box::new(find_secret), clock }.around(api)
     }
 
-    /// Whether a request has a session that was started with this admin token, and is in force.
-    pub fn has_admin_session(&self, headers: &HeaderMap, admin_token: &Secret) -> bool {
-        let Some(token) = sign_in::token(headers) else { return false };
-        let secret = admin_token.clone();
-        let find_secret = move |it: &Holder| (*it == Holder::AdminToken).then(|| secret.clone());
-        self.sessions.verify(token, &find_secret, self.clock.wall()).is_ok()
+    /// The holder of a request's session, if that is in force.
+    pub fn session_holder(
+        &self,
+        headers: &HeaderMap,
+        find_secret: impl Fn(&Holder) -> Option<Secret> + Send + Sync + 'static,
+    ) -> Option<Holder> {
+        let verified = self.sessions.verify(sign_in::token(headers)?, &find_secret, self.clock.wall());
+        verified.ok().map(|session| session.holder)
     }
 }
 

@@ -45,10 +45,10 @@ pub(crate) fn other_ports(links: &Value) -> String {
 }
 
 /// What one signs in to the page with.
-fn needs(page: Page, config: &Config) -> Option<&'static str> {
+fn needs(page: Page, config: &Config) -> &'static str {
     match page {
-        Page::Node => Some("admin"),
-        Page::Sql | Page::Workers => Some("key"),
+        Page::Node if config.server.admin_token.is_some() => "admin",
+        Page::Node | Page::Sql | Page::Workers => "key",
     }
 }
 

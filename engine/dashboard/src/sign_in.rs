@@ -1,8 +1,9 @@
 //! The route that starts and ends a session, and the layer that accepts `Authorization: Session TOKEN`.
 //!
 //! The layer replaces the token with the credentials that it stands for, so the routes behind it check the same rights
-//! as ever. It does so only for the requests that a page sends. Other routes hand out what outlasts a session, such as
-//! a catalog's renewable token or a database's password.
+//! as ever. The admin port takes no access keys, so the layer also adds the session's [`Holder`] as an extension.
+//! It does so only for the requests that a page sends. Other routes hand out what outlasts a session, such as a
+//! catalog's renewable token or a database's password.
 
 use std::sync::Arc;
 
@@ -119,6 +120,7 @@ async fn accept(State(state): State<Arc<SignIn>>, mut request: Request, next: Ne
         return error(StatusCode::FORBIDDEN, "forbidden", message);
     }
     request.headers_mut().insert(AUTHORIZATION, authorization);
+    request.extensions_mut().insert(session.holder);
     next.run(request).await
 }
 
@@ -128,9 +130,6 @@ fn authorization(page: Page, session: &Session) -> Result<HeaderValue, &'static 
     let text = match (&session.holder, page) {
         (Holder::AdminToken, Page::Node) => format!("Bearer {secret}"),
         (Holder::AdminToken, _) => return Err("this page needs a sign-in with an access key"),
-        (Holder::AccessKey(_), Page::Node) => {
-            return Err("this page needs a sign-in with server.admin_token");
-        }
         (Holder::AccessKey(name), _) => {
             format!("Basic {}", STANDARD.encode(format!("{name}:{secret}")))
         }

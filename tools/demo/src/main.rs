@@ -150,6 +150,7 @@ fn finish(
         arguments.say(format_args!("{}", access.connect_text(metadata_location)));
         arguments.say(format_args!(
             "Run that query twice, and watch its misses become hits on the dashboard: {dashboard_url}\n\
+             Sign in there with the key above.\n\
              The demo runs until you press Ctrl-C, and then deletes its table. With --once, it ends after its own queries."
         ));
     }

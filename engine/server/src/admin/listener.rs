@@ -93,7 +93,7 @@ async fn connection(
     pages: Router,
     activity: Arc<Activity>,
 ) {
-    let (state, activity, pages) = (&*state, &*activity, &TowerToHyperService::new(pages));
+    let (state, activity, pages) = (&state, &*activity, &TowerToHyperService::new(pages));
     let answer = service_fn(move |mut request: http::Request<Incoming>| async move {
         let is_back_to_back = state.clock.now().0 < activity.back_to_back_until_ns.load(Relaxed);
         let lane = route::lane(state, request.uri().path(), request.headers(), is_back_to_back);

@@ -10,6 +10,7 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::{get, post};
 use axum::{Router, http};
+use nilas_dashboard::Holder;
 use nilas_origin::OriginSnapshot;
 use nilas_service::admin::{bears, metrics_refusal};
 use nilas_service::exposition::CONTENT_TYPE;
@@ -74,15 +75,12 @@ pub(super) fn routes(state: Arc<AdminState>) -> Router {
 
 /// The lane in which a request waits while the port is over its CPU budget.
 pub(super) fn lane(
-    state: &AdminState,
+    state: &Arc<AdminState>,
     path: &str,
     headers: &HeaderMap,
     is_back_to_back: bool,
 ) -> Lane {
-    let is_admitted = || {
-        let token = state.token();
-        bears(headers, &token) || state.dashboard.has_admin_session(headers, &token)
-    };
+    let is_admitted = || bears(headers, &state.token()) || sign_in::is_signed_in(state, headers);
     match path {
         _ if path.starts_with("/admin/catalog/") || nilas_dashboard::has(path) => Lane::Public,
         // Commits wait for a stream to be attached, and many databases may wake at once.
@@ -111,6 +109,9 @@ async fn ask_for_token(
 
 /// The response to a request that may not use a guarded route.
 fn refusal(state: &AdminState, request: &Request) -> Option<Response> {
+    if let Some(holder) = request.extensions().get::<Holder>() {
+        return sign_in::refusal(state, holder);
+    }
     let (token, headers) = (state.token(), request.headers());
     if bears(headers, &token) || hint::is_signed_heat_request(request, &token, state.clock.wall()) {
         return None;
