@@ -12,6 +12,7 @@ import urllib.request
 import pytest
 
 from lakehouse import nbd
+from lakehouse.admin_token import as_owner
 from lakehouse.block import BlockCluster, program
 from lakehouse.cli import NILAS, admin, environment, nilas, nilas_json
 from lakehouse.cluster import wait_until
@@ -161,7 +162,7 @@ def test_commands_refuse_what_would_lose_data_and_say_why(cluster):
     misspelled = json.dumps({"device": "kept", "snapshots": "first"}).encode()
     url = f"http://127.0.0.1:{cluster['a'].admin_port}/admin/block/delete"
     with pytest.raises(urllib.error.HTTPError, match="400"):
-        urllib.request.urlopen(urllib.request.Request(url, misspelled, {"Content-Type": "application/json"}))
+        urllib.request.urlopen(urllib.request.Request(url, misspelled, {"Content-Type": "application/json"} | as_owner(url)))
     assert re.search(r"kept +1 MiB .* local +a\nkept@first +1 MiB", cluster.block("list").stdout)
 
     def rollbacks():

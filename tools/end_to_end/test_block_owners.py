@@ -9,6 +9,7 @@ import pytest
 import requests
 
 from lakehouse import nbd
+from lakehouse.admin_token import as_owner
 from lakehouse.block import BlockCluster
 from lakehouse.cluster import wait_until
 from lakehouse.links import LinkedCluster, both_ways
@@ -161,7 +162,7 @@ def test_a_forwarded_command_that_is_held_up_until_its_caller_has_given_up_has_n
             # A command takes up to three requests. Each round holds up another one, and then breaks its connection.
             for request in (1, 2):
                 relay.delay_seconds, name = 0.5, f"held-{request}"
-                command = pool.submit(requests.post, url, json={"device": "disk", "snapshot": name}, timeout=100)
+                command = pool.submit(requests.post, url, json={"device": "disk", "snapshot": name}, headers=as_owner(url), timeout=100)
                 time.sleep((request + 0.5) * relay.delay_seconds)
                 relay.passes.clear()
                 relay.drop_clients()

@@ -141,7 +141,7 @@ def test_an_admin_port_with_tls_and_a_token(tmp_path):
         nilas(*status, env=environment(NILAS_ADMIN_TOKEN=token))
         nilas(*status, env=environment(NILAS_SERVER_ADMIN_TOKEN_FILE=tmp_path / "token"))
         nilas(*status, "--token-file", tmp_path / "token", env=environment(NILAS_ADMIN_TOKEN="wrong"))
-        assert "needs a token" in nilas(*status, status=4).stderr
+        assert "needs a token" in nilas(*status, env=environment(NILAS_ADMIN_TOKEN=""), status=4).stderr
         assert "refuses the token" in nilas(*status, "--token=wrong", status=4).stderr
         assert "--ca-bundle" in nilas(*status[:2], status=3).stderr
 
@@ -334,7 +334,7 @@ def test_repricing_counts_bytes_that_were_fetched_in_vain(start):
         assert 0 < money < 0.003
 
 
-def test_an_admin_port_without_a_token_refuses_a_rebound_domain(start):
-    url = f"http://127.0.0.1:{start().admin_port}/admin/config"
+def test_metrics_without_a_token_refuse_a_rebound_domain(start):
+    url = f"http://127.0.0.1:{start().admin_port}/metrics"
     for host, status in {"evil.example:9001": 403, "127.0.0.1.evil.example": 403, "localhost:1": 200, "[::1]:1": 200}.items():
         assert requests.get(url, headers={"Host": host}).status_code == status, host

@@ -11,6 +11,7 @@ import pytest
 import requests
 
 from lakehouse import backup_buckets, machine, programs
+from lakehouse.admin_token import as_owner
 from lakehouse.backup_buckets import KINDS, AwsRules, Bucket, refusal
 from lakehouse.cli import admin, environment, nilas
 from lakehouse.cluster import Cluster, Member, concurrently, wait_until
@@ -155,7 +156,7 @@ def test_a_recovery_from_the_bucket_has_every_commit(bucket, tmp_path):
             for number in range(4):
                 primary.sql(f"INSERT INTO orders VALUES ({number})", *["SELECT pg_switch_wal()"] * (number == 2))
                 url = f"http://127.0.0.1:{nodes['a'].admin_port}/admin/wal/flush"
-                response = requests.post(url, json={"location": nodes.archive}, timeout=60)
+                response = requests.post(url, json={"location": nodes.archive}, headers=as_owner(url), timeout=60)
                 assert response.ok, response.text
             primary.sql("INSERT INTO orders VALUES (4)")
             primary.destroy()

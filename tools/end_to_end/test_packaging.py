@@ -67,6 +67,9 @@ def test_the_image_runs_under_runc_with_and_without_io_uring(root, tmp_path):
         (tmp_path / "config.json").write_text(json.dumps(spec))
         try:
             host.start([*runc, "run", "--bundle", tmp_path, name])
+            # Only a process in the container gets the generated token.
+            assert not host.answers("/admin/stats")
+            host.token = output(*runc, "exec", name, "nilas", "token", f"--admin=http://127.0.0.1:{host.admin_port}").strip()
             assert host.ring() == ring
             output(*runc, "exec", name, "mkdir", "-p", f"nilas-data/{OBJECT_BUCKET}")
             host.assert_serves()
@@ -86,9 +89,11 @@ test -s /usr/share/man/man1/nilas.1.gz -a -s /usr/share/bash-completion/completi
 sed -i s/10GiB/256MiB/ /etc/nilas/nilas.toml
 user=$(nilas credential create --file /etc/nilas/credentials.toml --json | jq -r '.access_key + ":" + .secret_key')
 s3() { curl -sS --fail-with-body --aws-sigv4 aws:amz:us-east-1:s3 -u "$user" -H x-amz-content-sha256:UNSIGNED-PAYLOAD "$@"; }
-stats() { curl -sS 127.0.0.1:9001/admin/stats | jq -e "$1"; }
+stats() { curl -sS -H "Authorization: Bearer $(nilas token)" 127.0.0.1:9001/admin/stats | jq -e "$1"; }
 systemctl enable --now nilas
 stats '.node.ring == "io_uring"'
+nilas tables
+if runuser -u nobody -- nilas tables; then exit 1; fi
 pid=$(systemctl show --value -p MainPID nilas)
 test "$(stat -c %U /proc/$pid)" = nilas
 s3 -X PUT 127.0.0.1:9000/bucket
@@ -161,7 +166,7 @@ done
 printf 'city,amount\nOslo,4\nTurku,3\nOslo,5\n' >coffee.csv
 nilas ingest --create {self.name} coffee.csv
 nilas sql "SELECT city, sum(amount) AS total FROM {self.name} GROUP BY city" | grep -E '^Oslo +9$'
-curl -sS 127.0.0.1:{admin_port}/admin/stats | jq -e '.clients.requests.get_object["2xx"] > 0'
+curl -sS 127.0.0.1:{admin_port}/metrics | grep -E '^nilas_requests_total.*get_object.*2xx.* [1-9]'
 """
 
     def assert_stored(self):

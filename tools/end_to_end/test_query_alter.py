@@ -11,6 +11,7 @@ import pytest
 from pyiceberg.transforms import IdentityTransform
 
 from lakehouse import raw_commits
+from lakehouse.admin_token import as_owner
 from lakehouse.client import until
 from lakehouse.platform import HAS_BUILT_IN_CATALOG
 from lakehouse.query import CatalogRelay, catalog_item, is_commit
@@ -391,9 +392,7 @@ def test_the_node_follows_created_renamed_and_dropped_tables_without_a_hint_secr
             process.sql(statement, schema=namespace)
             until(f"the node lists {names}", lambda names=names: listed_at(node, token) == names, 30)
         unsigned = json.dumps({"catalog": "lake", "namespace": [namespace], "table": "t"})
-        assert admin(node, "POST", "/admin/catalog/refresh", unsigned, {"Content-Type": "application/json"})[0] == (
-            401 if token else 202
-        )
+        assert admin(node, "POST", "/admin/catalog/refresh", unsigned, {"Content-Type": "application/json"})[0] == 401
         assert admin(node, "POST", "/admin/catalog/refresh", unsigned, {"Content-Type": "text/plain"})[0] == 415
 
 
@@ -405,7 +404,7 @@ def admin(node, method, path, body, headers):
 
 
 def listed_at(node, token):
-    _, page = admin(node, "GET", "/admin/tables", None, {"Authorization": f"Bearer {token}"})
+    _, page = admin(node, "GET", "/admin/tables", None, as_owner(f"http://127.0.0.1:{node.admin_port}/admin/tables", token))
     return [table["name"] for table in page["tables"] if table["snapshot_id"]]
 
 

@@ -14,6 +14,7 @@ import urllib.request
 import pytest
 
 from conftest import HAS_NODE, RINGS
+from lakehouse.admin_token import as_owner
 from lakehouse.client import Client, target
 from lakehouse.recorder import BINARIES
 from lakehouse.seaweed import OBJECT_BUCKET
@@ -154,7 +155,7 @@ def purge_now_and_then(node, has_ended, source, purges):
 def purge(node, order):
     body = json.dumps({"bucket": OBJECT_BUCKET, **order}).encode()
     url = f"http://127.0.0.1:{node.admin_port}/admin/purge"
-    request = urllib.request.Request(url, body, {"Content-Type": "application/json"})
+    request = urllib.request.Request(url, body, {"Content-Type": "application/json"} | as_owner(url))
     urllib.request.urlopen(request, timeout=30).close()
 
 

@@ -7,6 +7,7 @@ import urllib.request
 import pytest
 
 from conftest import HAS_NODE, RINGS
+from lakehouse.admin_token import as_owner
 from lakehouse.client import Client, put, target, until
 from lakehouse.device import LEAST, Device, is_recovered, kill, told
 from lakehouse.mount import filesystem
@@ -82,7 +83,8 @@ def states(node):
 def purge(node, key):
     body = json.dumps({"bucket": OBJECT_BUCKET, "key": key}).encode()
     url = f"http://127.0.0.1:{node.admin_port}/admin/purge"
-    urllib.request.urlopen(urllib.request.Request(url, body, {"content-type": "application/json"}), timeout=SECONDS_MAX).close()
+    headers = {"content-type": "application/json"} | as_owner(url)
+    urllib.request.urlopen(urllib.request.Request(url, body, headers), timeout=SECONDS_MAX).close()
 
 
 def check(folder, devices, *flags):

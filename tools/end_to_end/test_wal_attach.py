@@ -15,6 +15,7 @@ from collections.abc import Iterator
 import pytest
 import requests
 
+from lakehouse.admin_token import as_owner
 from lakehouse.cli import environment
 from lakehouse.cluster import Cluster, wait_until
 from lakehouse.endpoint import Endpoint
@@ -74,7 +75,8 @@ def three_members(folder: pathlib.Path) -> Iterator[Cluster]:
 
 
 def call(node: Node, method: str, path: str, body: object = None, status: int = 200) -> dict:
-    response = requests.request(method, f"http://127.0.0.1:{node.admin_port}/admin/wal{path}", json=body, timeout=SECONDS_MAX)
+    url = f"http://127.0.0.1:{node.admin_port}/admin/wal{path}"
+    response = requests.request(method, url, json=body, headers=as_owner(url), timeout=SECONDS_MAX)
     assert response.status_code == status and PASSWORD not in response.text, response.text
     return response.json()
 
@@ -222,7 +224,8 @@ def test_a_stream_leaves_a_draining_member_and_a_missing_store_fails_the_detach(
         archive = Archive(c.endpoint)
         attach(a, archive, primary, durability="local")
         primary.require_standby(STREAM)
-        requests.post(f"http://127.0.0.1:{a.admin_port}/admin/cluster/drain", json={}, timeout=SECONDS_MAX).raise_for_status()
+        url = f"http://127.0.0.1:{a.admin_port}/admin/cluster/drain"
+        requests.post(url, json={}, headers=as_owner(url), timeout=SECONDS_MAX).raise_for_status()
         wait_until(lambda: attach(b, archive, primary, durability="local") and call(b, "GET", "")["streams"], cluster.describe)
         primary.sql(COMMITS_TABLE)
         b.kill()

@@ -14,6 +14,7 @@ import uuid
 import pytest
 import requests
 
+from lakehouse.admin_token import as_owner
 from lakehouse.cli import admin, nilas, nilas_json
 from lakehouse.client import Client, put, target
 from lakehouse.cluster import WAIT_SECONDS_MAX, body_of, concurrently, wait_until
@@ -153,8 +154,9 @@ def test_enable_counts_a_node_as_soon_as_it_has_joined(origin, tmp_path):
         deadline = time.monotonic() + WAIT_SECONDS_MAX
         while node.states().get(name) != "active":
             assert time.monotonic() < deadline, node.text()
+        headers = {"Content-Type": "application/json"} | as_owner(f"http://127.0.0.1:{node.admin_port}/admin/")
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", node.admin_port)) as connection:
-            connection.request("POST", "/admin/write-back/enable", policy, {"Content-Type": "application/json"})
+            connection.request("POST", "/admin/write-back/enable", policy, headers)
             return connection.getresponse().read().decode()
 
     with WriteBackCluster(origin, tmp_path) as cluster, concurrent.futures.ThreadPoolExecutor(1) as pool:
@@ -212,7 +214,8 @@ def test_a_store_that_never_held_data_follows_corrected_settings(single):
 @pytest.mark.long
 def test_a_store_of_another_cluster_or_format_stops_the_start_and_stays_as_it_is(single):
     policy = {"bucket": OBJECT_BUCKET, "prefix": "used/", "tolerate": 0}
-    requests.post(f"http://127.0.0.1:{single.node.admin_port}/admin/write-back/enable", json=policy, timeout=30).raise_for_status()
+    url = f"http://127.0.0.1:{single.node.admin_port}/admin/write-back/enable"
+    requests.post(url, json=policy, headers=as_owner(url), timeout=30).raise_for_status()
     wait_until(lambda: not json.loads(single.node.admin("/admin/write-back"))["unavailable_partitions"], single.node.text)
     (before,) = json.loads(single.command("status", "--json").stdout)["stores"]
     assert single.node.stop() == 0

@@ -149,7 +149,7 @@ where
 pub(crate) struct AdminPort {
     endpoint: Endpoint,
     connector: Connector,
-    /// Without one, each request uses the node's generated token.
+    /// For nodes that give out no generated token.
     token: Option<HeaderValue>,
     timeout: Duration,
 }
@@ -293,14 +293,14 @@ impl AdminPort {
     async fn exchange(&self, path: &str, body: Option<&Value>) -> Result<Response<String>, String> {
         let mut request = Request::get(path).header(HOST, self.host());
         let mut endpoint = self.endpoint.clone();
-        if let Some(token) = &self.token {
-            request = request.header(AUTHORIZATION, token);
-        } else if let Some((address, token)) = self.generated_token().await? {
+        if let Some((address, token)) = self.generated_token().await? {
             request = request.header(AUTHORIZATION, format!("Bearer {}", token.expose()));
             // Another user may listen on the other address of `localhost`. With TLS, the certificate rules that out.
             if endpoint.to_string().starts_with("http:") {
                 endpoint = Endpoint::parse(&format!("http://{address}"))?;
             }
+        } else if let Some(token) = &self.token {
+            request = request.header(AUTHORIZATION, token);
         }
         if body.is_some() {
             request = request.method(Method::POST).header(CONTENT_TYPE, "application/json");

@@ -8,6 +8,7 @@ import urllib.request
 from typing import Any
 
 from . import programs
+from .admin_token import as_owner
 from .cli import admin, environment, nilas
 from .cluster import Member, wait_until
 from .endpoint import Endpoint
@@ -49,7 +50,8 @@ def fio(port: int, export: str, options: str) -> dict:
 def command(node: Node, path: str, **fields: object) -> None:
     """Posts to a path under `/admin/`."""
     url, body = f"http://127.0.0.1:{node.admin_port}/admin/{path}", json.dumps(fields).encode()
-    urllib.request.urlopen(urllib.request.Request(url, body, {"Content-Type": "application/json"}), timeout=RUN_SECONDS_MAX).close()
+    headers = {"Content-Type": "application/json"} | as_owner(url)
+    urllib.request.urlopen(urllib.request.Request(url, body, headers), timeout=RUN_SECONDS_MAX).close()
 
 
 class BlockCluster(WriteBackCluster):

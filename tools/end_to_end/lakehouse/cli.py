@@ -9,6 +9,7 @@ import subprocess
 import termios
 import time
 
+from .admin_token import SHARED_TOKEN
 from .recorder import BINARIES
 
 NILAS = BINARIES / "nilas"
@@ -23,6 +24,8 @@ def environment(endpoint=None, **more):
         variables["AWS_ACCESS_KEY_ID"] = endpoint.access_key
         variables["AWS_SECRET_ACCESS_KEY"] = endpoint.secret_key
         variables["AWS_CA_BUNDLE"] = str(endpoint.ca_bundle or "")
+    if not any("ADMIN_TOKEN" in name for name in more):
+        variables["NILAS_ADMIN_TOKEN"] = SHARED_TOKEN
     return {**variables, "AWS_EC2_METADATA_DISABLED": "true", **more}
 
 

@@ -18,6 +18,7 @@ import pytest
 import yaml
 
 from . import programs
+from .admin_token import as_owner
 from .client import ANSWER_SECONDS_MAX, Client, put, target, until
 from .device import LEAST
 from .endpoint import Endpoint
@@ -118,7 +119,7 @@ class Host(Node):
 
     def admin(self, path):
         url = f"{self.endpoint.url.rpartition(':')[0]}:{self.admin_port}{path}"
-        request = urllib.request.Request(url, headers={"Authorization": f"Bearer {self.token}"})
+        request = urllib.request.Request(url, headers=as_owner(url, self.token))
         with urllib.request.urlopen(request, timeout=ANSWER_SECONDS_MAX, context=self.endpoint.tls_context()) as answer:
             return answer.read().decode()
 

@@ -7,6 +7,7 @@ import subprocess
 import urllib.request
 
 from . import machine
+from .admin_token import SHARED_TOKEN, as_owner
 from .endpoint import Endpoint
 from .process import Child, accepts, free_ports
 from .recorder import ANSWER_SECONDS_MAX, BINARIES
@@ -49,6 +50,8 @@ class Node:
             **(s3_origin(origin) if origin else {}),
             **(keys or {}),
         }
+        if settings.get("wal"):
+            settings.setdefault("server.admin_token", SHARED_TOKEN)
         self._has_store = "write_back.path" in settings
         folder = pathlib.Path(folder)
         folder.mkdir(parents=True, exist_ok=True)
@@ -84,7 +87,7 @@ class Node:
     def admin(self, path):
         """The admin port's answer to a GET, as text."""
         url = f"http://127.0.0.1:{self.admin_port}{path}"
-        with urllib.request.urlopen(url, timeout=ANSWER_SECONDS_MAX) as answer:
+        with urllib.request.urlopen(urllib.request.Request(url, headers=as_owner(url)), timeout=ANSWER_SECONDS_MAX) as answer:
             return answer.read().decode()
 
     def stats(self):

@@ -9,6 +9,7 @@ import urllib.error
 import urllib.request
 
 from . import tables
+from .admin_token import as_owner
 from .node import Node
 from .seaweed import TABLE_BUCKET
 
@@ -114,7 +115,7 @@ def wait_for_jobs(node, seconds_max=WARM_SECONDS_MAX):
 def order(node, path, body):
     """The status and the answer of an order to the admin port."""
     url = f"http://127.0.0.1:{node.admin_port}{path}"
-    headers = {"Content-Type": "application/json"}
+    headers = {"Content-Type": "application/json"} | as_owner(url)
     try:
         with urllib.request.urlopen(urllib.request.Request(url, json.dumps(body).encode(), headers)) as answer:
             return answer.status, json.load(answer)

@@ -33,7 +33,8 @@ section! {
         admin: SocketAddr = key(Kind::Address, Some("127.0.0.1:9001"),
             "Address of the admin port. A non-loopback address requires server.admin_token.");
         admin_token | admin_token_file: Option<Secret> = key(Kind::Secret, None,
-            "Bearer token that the admin port requires, except for /healthz and /readyz.").reloadable();
+            "Bearer token that the admin port requires, except for /healthz and /readyz. If unset, /metrics is open \
+             too, and the node generates a token that only its own user and root can get.").reloadable();
         user: Option<String> = key(Kind::Text, None,
             "The user that a node started as root switches to after reading its configuration. It can still bind ports \
              below 1024.");

@@ -11,6 +11,7 @@ from typing import Any
 import requests
 
 from .. import cli
+from ..admin_token import as_owner
 from ..endpoint import Endpoint
 from ..node import NODE_ACCESS_KEY, NODE_SECRET_KEY, configuration_text
 from ..process import Child, accepts, free_ports
@@ -28,7 +29,8 @@ class Server:
     configuration: pathlib.Path
 
     def request(self, method: str, path: str, body: Any = None) -> requests.Response:
-        return requests.request(method, self.admin_url + path, json=body, timeout=SECONDS_MAX)
+        url = self.admin_url + path
+        return requests.request(method, url, json=body, headers=as_owner(url), timeout=SECONDS_MAX)
 
     def page(self, path: str, body: Any = None) -> Any:
         """The JSON response to a GET, or to a POST of `body`."""

@@ -16,6 +16,7 @@ from typing import Any
 
 import requests
 
+from ..admin_token import as_owner
 from ..cli import admin, environment
 from ..client import until
 from ..device import kill
@@ -190,7 +191,7 @@ def _route_names(node: Node, method: str, path: str, body: Any = None) -> Iterat
     responses: list[requests.Response] = []
 
     def is_final() -> bool:
-        responses.append(requests.request(method, url, json=body, timeout=SECONDS_MAX))
+        responses.append(requests.request(method, url, json=body, headers=as_owner(url), timeout=SECONDS_MAX))
         return responses[-1].status_code != 503
 
     until(f"{path} need not be repeated", is_final, SECONDS_MAX)

@@ -13,6 +13,7 @@ from typing import Any
 
 import requests
 
+from ..admin_token import as_owner
 from ..client import until
 from ..scoped import READ_ONLY, Scoped
 from ..up import Up
@@ -179,7 +180,8 @@ def observe_names(binaries: Binaries, up: Up) -> Iterator[str]:
         yield from (f"flag {program} {it}" for it in re.findall(r"(?m)^ +(--[\w.-]+)", binaries.run(program, "--help").stdout))
     yield from names.fields("field nilas up:", up.info)
     yield from (f"catalog {route}" for route in ask_platform(up, "GET", "/catalog/v1/config").json()["endpoints"])
-    yield from names.route_names("GET /admin/query", requests.get(f"{up.variables['NILAS_ADMIN_ENDPOINT']}/admin/query", timeout=SECONDS_MAX))
+    url = f"{up.variables['NILAS_ADMIN_ENDPOINT']}/admin/query"
+    yield from names.route_names("GET /admin/query", requests.get(url, headers=as_owner(url), timeout=SECONDS_MAX))
     yield from names.command_names(binaries, "sql", "SELECT 1 AS n", **options)
     for line in COMMANDS:
         yield from names.command_names(binaries, line, **options)

@@ -11,6 +11,7 @@ import tempfile
 import time
 import urllib.request
 
+from ..admin_token import as_owner
 from ..node import SERVER
 from ..process import Child, accepts
 from ..up import NO_MAINTENANCE
@@ -56,7 +57,8 @@ class TutorialNode:
 
 
 def _admin(name):
-    with urllib.request.urlopen(f"http://127.0.0.1:{ADMIN_PORT}/admin/{name}") as response:
+    url = f"http://127.0.0.1:{ADMIN_PORT}/admin/{name}"
+    with urllib.request.urlopen(urllib.request.Request(url, headers=as_owner(url))) as response:
         return json.load(response)
 
 

@@ -9,6 +9,7 @@ import urllib.parse
 from typing import Any
 
 from .. import engine
+from ..admin_token import as_owner
 from ..endpoint import Endpoint
 from ..standalone_speed import Session
 from ..up import SERVERS, Up
@@ -60,7 +61,7 @@ class Lake:
         return self.post("/v1/query", {"sql": text, "schema": NAMESPACE})["rows"]
 
     def page(self, service: str, path: str) -> str:
-        return self._request(service, path, f"Bearer {self.up.variables.get('NILAS_ADMIN_TOKEN', '')}")
+        return self._request(service, path, as_owner(self.up.info[service] + path)["Authorization"])
 
     def metric(self, service: str, pattern: str) -> float:
         """The sum of the samples that begin with `pattern`."""
