@@ -21,7 +21,7 @@ SANDBOX = ["unshare", *["--map-current-user"] * (os.geteuid() != 0), "--pid", "-
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
     folder = tmp_path_factory.mktemp("generated")
-    node = Node(None, folder, {"origin.kind": "local", "origin.path": folder / "origin"}, shards=1)
+    node = Node(None, folder, {"origin.kind": "local", "origin.path": tmp_path_factory.mktemp("origin")}, shards=1)
     yield node
     node.stop()
 

@@ -139,7 +139,8 @@ impl Dashboard {
         headers: &HeaderMap,
         find_secret: impl Fn(&Holder) -> Option<Secret> + Send + Sync + 'static,
     ) -> Option<Holder> {
-        let verified = self.sessions.verify(sign_in::token(headers)?, &find_secret, self.clock.wall());
+        let verified =
+            self.sessions.verify(sign_in::token(headers)?, &find_secret, self.clock.wall());
         verified.ok().map(|session| session.holder)
     }
 }

@@ -198,7 +198,8 @@ pub(super) fn lengthened(testbed: &Testbed, factor: u32) -> Phases {
 pub(super) fn each_second(node: &Server, pages: &[&str]) -> Stream {
     let admin = node.admin().expect("a node has an admin port");
     let proof = owner_header(admin);
-    let targets: Vec<Target> = pages.iter().map(|it| Target::page(it).with_headers(&proof)).collect();
+    let targets: Vec<Target> =
+        pages.iter().map(|it| Target::page(it).with_headers(&proof)).collect();
     let stream = Stream::of_targets(admin, &targets);
     Stream { pace: Pace::Constant(pages.len() as f64), connections: pages.len(), ..stream }
 }

@@ -123,7 +123,9 @@ fn refusal(state: &AdminState, request: &Request) -> Option<Response> {
     } else {
         "send Authorization: Bearer with the output of `nilas token`, or set server.admin_token and send that\n"
     };
-    Some((StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], message).into_response())
+    Some(
+        (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], message).into_response(),
+    )
 }
 
 async fn liveness(State(state): State<Arc<AdminState>>) -> (StatusCode, &'static str) {
