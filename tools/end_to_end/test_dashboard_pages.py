@@ -94,6 +94,10 @@ def test_results_are_read_exactly_and_a_cut_one_is_never_complete(browser):
     browser.run("dashboard_result.mjs")
 
 
+def test_one_sign_in_and_one_sign_out_serve_all_pages(browser, lake):
+    visit(browser, lake, "session")
+
+
 def test_the_sql_page(browser, lake):
     visit(browser, lake, "sql")
     folder, numbers = lake.directory.parent, range(1, 20_001)

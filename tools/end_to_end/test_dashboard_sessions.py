@@ -71,7 +71,7 @@ def test_a_session_has_no_more_rights_than_its_secret(lake):
         ("platform", "GET /v1/workers", None, [403, 200, 401]),
         ("platform", "POST /v1/deployments/none/backfill", {}, [403, 400, 401]),
         ("admin", "GET /admin/live", None, [401, 401, 200]),
-        ("admin", "POST /admin/purge", {"bucket": "lake", "prefix": ""}, [401, 401, 403]),
+        ("admin", "POST /admin/purge", {"bucket": "lake", "prefix": ""}, [403, 403, 403]),
     ]:
         assert [call(lake, server, request, it, json=body).status_code for it in (reader, admin, node)] == statuses, request
 

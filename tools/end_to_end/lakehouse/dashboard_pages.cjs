@@ -1,4 +1,4 @@
-// Visits to the SQL page and the workers page, step by step. test_dashboard_pages.py starts the lakehouse.
+// Visits to the pages of a lake without an admin token, step by step. test_dashboard_pages.py starts the lakehouse.
 
 const assert = require("node:assert/strict");
 const fs = require("node:fs");
@@ -339,4 +339,34 @@ const workers = {
   },
 };
 
-visit(chromium, subject === "sql" ? sql : workers, (opened) => (page = opened));
+const session = {
+  async "the dashboard needs an admin key"() {
+    await page.goto(urls.admin);
+    await sees("#sign-in", "nilas env");
+    assert(await page.isHidden("#token"));
+    await signIn(reader);
+    await sees("#rejection", /signed in as reader, but .*mode admin/);
+    assert(await page.isHidden("#panels"));
+  },
+
+  async "one sign-in opens all three pages, and one sign-out closes them"() {
+    await signIn(admin);
+    await sees("#status", "ready");
+    for (const url of [urls.platform, urls.sql]) {
+      await page.goto(url);
+      await sees("#panels");
+    }
+    const token = await page.evaluate(() => JSON.parse(localStorage["session.key"]).token);
+    await page.click("#sign-out");
+    await sees("#sign-in");
+    for (const url of [urls.platform, urls.admin]) {
+      await page.goto(url);
+      await sees("#sign-in");
+      assert(await page.isHidden("#panels"));
+    }
+    const copy = await page.request.get(`${urls.admin}/admin/config`, { headers: { authorization: `Session ${token}` } });
+    assert.equal(copy.status(), 401);
+  },
+};
+
+visit(chromium, subject === "sql" ? sql : subject === "session" ? session : workers, (opened) => (page = opened));
