@@ -90,6 +90,10 @@ resource "aws_launch_template" "node" {
       error_message = "Add cluster-secret or session-secret to secret_arns: every node must accept the sessions that a catalog proxy issues."
     }
     precondition {
+      condition     = length(var.catalog_proxy_ports) == 0 || strcontains(var.extra_config, "certificate") || strcontains(var.extra_config, "proxy_plain_http")
+      error_message = "Add [tls] to extra_config, or proxy_plain_http = true to each proxied catalog: engines send their tokens to a catalog proxy."
+    }
+    precondition {
       condition     = !var.nbd || (local.has_store && strcontains(var.extra_config, "client_ca_bundle"))
       error_message = "For nbd, set [write_back], [tls], block.location and block.client_ca_bundle in extra_config: NBD has no authentication but client certificates."
     }

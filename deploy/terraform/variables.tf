@@ -38,7 +38,7 @@ variable "load_balancer" {
 }
 
 variable "catalog_proxy_ports" {
-  description = "The port of a catalog proxy, by the name of a [[catalog]] in extra_config. A proxy speaks plain HTTP."
+  description = "The port of a catalog proxy, by the name of a [[catalog]] in extra_config. It needs [tls] there, or proxy_plain_http."
   type        = map(number)
   default     = {}
   nullable    = false

@@ -8,8 +8,9 @@ import time
 import urllib.parse
 
 import pytest
+import requests
 
-from lakehouse import watch
+from lakehouse import pki, watch
 from lakehouse.catalog_proxy import TABLES, CallerCatalog, ProxyNode
 from lakehouse.process import accepts
 
@@ -242,3 +243,16 @@ def test_only_the_catalog_api_is_reachable_and_clients_stay_on_the_proxy(upstrea
         assert "use OAuth2" in node.ask(TABLE, headers={"Authorization": "AWS4-HMAC-SHA256 x"}).text
         upstream.fields["alice"] = {"overrides": {"uri": upstream.url, "prefix": "p"}}
         assert node.ask("/v1/config").json()["overrides"] == {"prefix": "p"}
+
+
+def test_the_proxy_serves_tls_unless_plain_http_is_stated(upstream, tmp_path):
+    authority = pki.Certificate(is_ca=True)
+    bundle = str(pki.write(tmp_path / "ca.pem", authority.pem))
+    keys = {"origin.path": tmp_path, **pki.Certificate(authority).install(tmp_path)}
+    with ProxyNode(None, tmp_path / "secure", upstream.settings(), rewrites=False, keys=keys) as node:
+        assert node.url.startswith("https://") and node.ask(TABLE, verify=bundle).status_code == 200
+        node.url = node.url.replace("https", "http")
+        with pytest.raises(requests.ConnectionError):
+            node.ask(TABLE)
+    with ProxyNode(None, tmp_path / "plain", upstream.settings(proxy_plain_http=True), rewrites=False, keys=keys) as node:
+        assert node.url.startswith("http://") and node.ask(TABLE).status_code == 200

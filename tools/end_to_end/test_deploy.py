@@ -357,3 +357,11 @@ def test_terraform_user_data_configures_a_working_node(tmp_path, origin, disks, 
 def test_doctor_in_a_pod_reads_the_nodes_configuration():
     [container] = render_chart(VALUES)["StatefulSet"]["spec"]["template"]["spec"]["containers"]
     assert {"name": "NILAS_CONFIG", "value": container["args"][1]} in container["env"]
+
+
+def test_the_catalog_proxy_listens_beyond_loopback_only_with_tls_or_if_plain_http_is_stated():
+    flags = ["--validate", "--catalog.name=c", "--catalog.url=http://c", "--catalog.token=t", "--catalog.proxy_listen=0.0.0.0:8181"]
+    status, text = run(flags)
+    assert status == 1 and "proxy_plain_http = true" in text
+    assert run([*flags, "--catalog.proxy_plain_http=true"])[0] == 0
+    assert run([*flags, "--tls.certificate=c", "--tls.private_key=k"])[0] == 0

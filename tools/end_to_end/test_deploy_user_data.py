@@ -98,7 +98,7 @@ def test_extra_config_that_cannot_work_ends_the_boot_with_its_reason(host, extra
 def test_the_catalog_proxy_sends_engines_to_the_name_of_its_zone(origin, host, dns, name):
     catalog, [port] = CallerCatalog(), free_ports(1)
     catalog.fields["alice"] = {"config": {"s3.access-key-id": "vended", "s3.secret-access-key": "secret"}}
-    extra = "[[catalog]]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in catalog.settings().items())
+    extra = "[[catalog]]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in catalog.settings(proxy_plain_http=True).items())
     with catalog:
         secrets = SECRETS | {"session-secret": "0123456789abcdef" * 4}
         host.render(secrets, endpoint=origin.url, dns=dns, extra_config=extra, catalog_proxy_ports={"lake": port})

@@ -198,7 +198,7 @@ run "the_proxy_and_nbd_are_open_to_clients_both_ways" {
     secret_arns         = { "credentials.toml" = "arn:a", "admin-token" = "arn:b", "session-secret" = "arn:c" }
     catalog_proxy_ports = { lake = 8181 }
     nbd                 = true
-    extra_config        = "[write_back]\n[block]\nclient_ca_bundle = 'ca.pem'"
+    extra_config        = "[tls]\ncertificate = 'node.pem'\n[write_back]\n[block]\nclient_ca_bundle = 'ca.pem'"
   }
   assert {
     condition     = toset([for rule in aws_security_group.node.ingress : rule.to_port if toset(rule.cidr_blocks) == toset(var.client_cidrs)]) == toset([8181, 9000, 10809])
@@ -213,6 +213,16 @@ run "the_proxy_and_nbd_are_open_to_clients_both_ways" {
 run "a_proxy_needs_a_shared_session_secret" {
   command = plan
   variables {
+    catalog_proxy_ports = { lake = 8181 }
+    extra_config        = "[[catalog]]\nproxy_plain_http = true"
+  }
+  expect_failures = [aws_launch_template.node]
+}
+
+run "a_proxy_needs_tls" {
+  command = plan
+  variables {
+    secret_arns         = { "credentials.toml" = "arn:a", "admin-token" = "arn:b", "session-secret" = "arn:c" }
     catalog_proxy_ports = { lake = 8181 }
   }
   expect_failures = [aws_launch_template.node]

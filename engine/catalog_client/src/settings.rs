@@ -56,6 +56,8 @@ pub struct CatalogSettings {
 #[derive(Clone, Debug)]
 pub struct ProxySettings {
     pub listen: SocketAddr,
+    /// Whether it speaks plain HTTP even if the node has a certificate.
+    pub is_plain: bool,
     /// How long a response is served without revalidation.
     pub ttl: Duration,
     /// Memory for bodies, cached and in flight.

@@ -15,8 +15,12 @@ const SESSION_SECRET_BYTES_MIN: usize = 32;
 impl Item<'_> {
     pub(super) fn proxy(&self, proof: &ProofSource) -> Result<Option<ProxySettings>, ConfigError> {
         let Some(&Value::Address(listen)) = self.value(catalog::proxy_listen) else {
-            let keys =
-                [catalog::proxy_s3_endpoint, catalog::proxy_ttl, catalog::proxy_memory_bytes];
+            let keys = [
+                catalog::proxy_plain_http,
+                catalog::proxy_s3_endpoint,
+                catalog::proxy_ttl,
+                catalog::proxy_memory_bytes,
+            ];
             let Some(idle) = keys.into_iter().find(|key| self.is_set(*key)) else {
                 return Ok(None);
             };
@@ -29,6 +33,13 @@ impl Item<'_> {
             return Err(
                 self.wrong(problem, "listen on 127.0.0.1, or enable authentication at the catalog")
             );
+        }
+        let is_plain: bool = self.read(catalog::proxy_plain_http);
+        if !listen.ip().is_loopback() && !is_plain && !self.settings.is_set(tls::certificate) {
+            return Err(self.wrong(
+                "a non-loopback proxy_listen without TLS, so tokens and keys would cross the network in plain text",
+                "set tls.certificate and tls.private_key, or state that plain HTTP is meant with proxy_plain_http = true",
+            ));
         }
         let s3_endpoint = self.text(catalog::proxy_s3_endpoint);
         if s3_endpoint.is_some() && self.settings.text(origin::kind) != Some("s3") {
@@ -44,7 +55,7 @@ impl Item<'_> {
         }
         let (ttl, memory_bytes) =
             (self.read(catalog::proxy_ttl), self.read(catalog::proxy_memory_bytes));
-        Ok(Some(ProxySettings { listen, ttl, memory_bytes, s3_endpoint }))
+        Ok(Some(ProxySettings { listen, is_plain, ttl, memory_bytes, s3_endpoint }))
     }
 }
 

@@ -126,8 +126,10 @@ fn contradictions_are_told_with_their_cure_and_without_secrets() {
 #[test]
 fn a_proxy_is_off_by_default_and_refused_where_it_would_grant_too_much() {
     assert!(one("").unwrap().proxy.is_none());
-    assert!(one("proxy_listen = '0.0.0.0:1'\ntoken = 't'").unwrap().proxy.is_some());
+    let open = "proxy_listen = '0.0.0.0:1'\ntoken = 't'";
+    assert!(one(&format!("{open}\nproxy_plain_http = true")).unwrap().proxy.unwrap().is_plain);
     for (lines, expected) in [
+        (open, "proxy_plain_http = true"),
         ("proxy_ttl = '1s'", "set proxy_listen"),
         ("proxy_listen = '0.0.0.0:1'", "without authentication"),
         ("proxy_listen = '127.0.0.1:1'\nproxy_s3_endpoint = 'http://n'", "only an S3 origin"),

@@ -85,6 +85,9 @@ section! {
         proxy_listen = key(Kind::Address, None,
             "Address of a caching proxy for this catalog, which engines use as their catalog URI. If unset, there is no \
              proxy.");
+        proxy_plain_http = key(Kind::Boolean, Some("false"),
+            "Whether the proxy speaks plain HTTP, as behind a TLS terminator. Otherwise it uses the settings of [tls], and \
+             without them listens only on loopback.");
         proxy_s3_endpoint = key(Kind::Endpoint, None,
             "This node's S3 endpoint as engines reach it. If set, the proxy puts it into table configuration and replaces \
              vended credentials by session credentials for it.");

@@ -225,10 +225,7 @@ fn welcome(config: &Config, node: &Node, admin_address: std::net::SocketAddr) ->
         text.push_str(&format!("  cores within the CPU quota: {cores}\n"));
     }
     for proxy in node.proxies() {
-        text.push_str(&format!(
-            "  catalog proxy for {}: http://{}\n",
-            proxy.catalog, proxy.address
-        ));
+        text.push_str(&format!("  catalog proxy for {}: {}\n", proxy.catalog, proxy.url()));
     }
     for device in node.devices() {
         text.push_str(&format!("  cache device: {}\n", device.path.display()));

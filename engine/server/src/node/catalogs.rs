@@ -78,6 +78,10 @@ impl Node {
             barrier,
             file_barrier,
             listeners: kept.clone(),
+            tls: self
+                .live
+                .acceptor()
+                .zip(config.server.tls.as_ref().map(|it| it.handshake_timeout)),
         };
         let _inside = self.control.handle().enter();
         self.proxies = self.catalogs.start_proxies(&context).map_err(StartError::Catalog)?;

@@ -37,6 +37,7 @@ use nilas_iceberg::catalog::{Envelope, Resource, TableFolders, TableName};
 use nilas_origin::Connector;
 use nilas_service::access::SessionIssuer;
 use nilas_service::systemd::KeptListeners;
+use nilas_service::tls::CurrentAcceptor;
 
 use super::Catalogs;
 use super::client::Root;
@@ -71,6 +72,8 @@ pub struct ProxyContext {
     pub file_barrier: Option<FileBarrier>,
     /// Opens the proxies' sockets, or has them from the previous process.
     pub listeners: KeptListeners,
+    /// The certificate in force and `tls.handshake_timeout`, if the node has `[tls]`.
+    pub tls: Option<(CurrentAcceptor, Duration)>,
 }
 
 struct Proxy {

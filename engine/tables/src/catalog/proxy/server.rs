@@ -12,9 +12,13 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use nilas_catalog_client::{CatalogSettings, ProxySettings};
 use nilas_service::systemd::Port;
+use nilas_service::tls::CurrentAcceptor;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 
 use super::{Proxy, ProxyContext, barrier};
 use crate::catalog::status::CatalogStatus;
@@ -40,6 +44,7 @@ const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub struct ProxyServer {
     pub catalog: String,
     pub address: SocketAddr,
+    has_tls: bool,
     slots: Arc<Semaphore>,
     draining: watch::Sender<()>,
 }
@@ -66,14 +71,20 @@ impl ProxyServer {
         status.proxy.enable();
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let (draining, mut signal) = watch::channel(());
-        let accepting = accept(listener, Arc::new(proxy), Arc::clone(&slots), signal.clone());
+        let tls = context.tls.clone().filter(|_| !own.is_plain);
+        let has_tls = tls.is_some();
+        let accepting = accept(listener, tls, Arc::new(proxy), Arc::clone(&slots), signal.clone());
         tokio::spawn(async move {
             tokio::select! {
                 () = accepting => {}
                 _ = signal.changed() => {}
             }
         });
-        Ok(ProxyServer { catalog: settings.name.clone(), address, slots, draining })
+        Ok(ProxyServer { catalog: settings.name.clone(), address, has_tls, slots, draining })
+    }
+
+    pub fn url(&self) -> String {
+        format!("{}://{}", if self.has_tls { "https" } else { "http" }, self.address)
     }
 
     /// Stops accepting; open connections end after their current request.
@@ -88,6 +99,7 @@ impl ProxyServer {
 
 async fn accept(
     listener: TcpListener,
+    tls: Option<(CurrentAcceptor, Duration)>,
     proxy: Arc<Proxy>,
     slots: Arc<Semaphore>,
     draining: watch::Receiver<()>,
@@ -104,25 +116,53 @@ async fn accept(
                 Err(_) => crowded.notify_one(),
             }
         };
-        tokio::spawn(serve(
-            stream,
-            Arc::clone(&proxy),
-            Arc::new(slot),
-            draining.clone(),
-            Arc::clone(&crowded),
-        ));
+        // A failure only makes responses slower.
+        let _ = stream.set_nodelay(true);
+        let (tls, proxy, slot) = (tls.clone(), Arc::clone(&proxy), Arc::new(slot));
+        let (mut draining, crowded) = (draining.clone(), Arc::clone(&crowded));
+        tokio::spawn(async move {
+            let Some((current, time_max)) = tls else {
+                return serve(stream, proxy, slot, draining, crowded).await;
+            };
+            let stream = tokio::select! {
+                stream = handshake(stream, &current, time_max) => stream,
+                () = until_closing(&mut draining, &crowded) => None,
+            };
+            if let Some(stream) = stream {
+                serve(stream, proxy, slot, draining, crowded).await;
+            }
+        });
+    }
+}
+
+/// Asks for a client certificate as the S3 port does. `None` if the handshake fails.
+async fn handshake(
+    stream: TcpStream,
+    current: &CurrentAcceptor,
+    time_max: Duration,
+) -> Option<TlsStream<TcpStream>> {
+    let mut config = Arc::unwrap_or_clone(current.borrow().with_http2());
+    config.alpn_protocols.retain(|protocol| protocol != b"h2");
+    let accepting = TlsAcceptor::from(Arc::new(config)).accept(stream);
+    let accepted = timeout(time_max, accepting).await.ok()?;
+    accepted.inspect_err(|error| tracing::debug!("catalog proxy: TLS failed: {error}")).ok()
+}
+
+/// Waits until a connection must give up its slot.
+async fn until_closing(draining: &mut watch::Receiver<()>, crowded: &Notify) {
+    tokio::select! {
+        _ = timeout(CONNECTION_AGE_MAX, draining.changed()) => {}
+        () = async { sleep(CONNECTION_AGE_MIN).await; crowded.notified().await } => {}
     }
 }
 
 async fn serve(
-    stream: TcpStream,
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     proxy: Arc<Proxy>,
     slot: Arc<OwnedSemaphorePermit>,
     mut draining: watch::Receiver<()>,
     crowded: Arc<Notify>,
 ) {
-    // A failure only makes responses slower.
-    let _ = stream.set_nodelay(true);
     let barrier_time = proxy.barrier.as_ref().map_or(Duration::ZERO, |_| barrier::TIME_MAX);
     let grace = proxy.settings.request_timeout * STEPS_MAX + barrier_time;
     let service = service_fn(move |request| {
@@ -141,8 +181,7 @@ async fn serve(
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     tokio::select! {
         _ = &mut connection => return,
-        _ = timeout(CONNECTION_AGE_MAX, draining.changed()) => {}
-        () = async { sleep(CONNECTION_AGE_MIN).await; crowded.notified().await } => {}
+        () = until_closing(&mut draining, &crowded) => {}
     }
     connection.as_mut().graceful_shutdown();
     let _ = timeout(grace, connection).await;

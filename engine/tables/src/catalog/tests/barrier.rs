@@ -26,7 +26,13 @@ impl Proxied {
     async fn start() -> Proxied {
         let stub = Stub::start(|_| Reply::json(json!({}))).await;
         let listen = "127.0.0.1:0".parse().unwrap();
-        let proxy = ProxySettings { listen, ttl: NEVER, memory_bytes: 32 << 20, s3_endpoint: None };
+        let proxy = ProxySettings {
+            listen,
+            is_plain: false,
+            ttl: NEVER,
+            memory_bytes: 32 << 20,
+            s3_endpoint: None,
+        };
         let watch = watch(CatalogSettings { proxy: Some(proxy), ..settings(&stub) });
         let (calls, barriers) = mpsc::unbounded_channel();
         let barrier: CommitBarrier = Arc::new(move |location| {
@@ -44,6 +50,7 @@ impl Proxied {
             barrier: Some(barrier),
             file_barrier: None,
             listeners: Default::default(),
+            tls: None,
         };
         let proxy = watch.catalogs.start_proxies(&context).unwrap().remove(0);
         Proxied { stub, proxy, barriers, _watch: watch }
