@@ -343,6 +343,7 @@ def test_terraform_user_data_configures_a_working_node(tmp_path, origin, disks, 
         assert config.with_name("lifecycle.py").read_bytes() == program and "enable --now nilas-lifecycle nilas\n" in commands
         host.verify_units()
         settings = host.settings()
+        assert settings["disk"]["encrypted"]
         assert settings["disk"]["data_bytes"] == data_bytes and len(settings["disk"]["devices"]) == len(disks.split())
         assert settings.get("cluster", {}).get("seeds") == (["127.0.0.2", "127.0.0.1"] if is_cluster else None)
         role = {"AWS_ACCESS_KEY_ID": origin.access_key, "AWS_SECRET_ACCESS_KEY": origin.secret_key}

@@ -34,6 +34,8 @@ pub struct NodeSettings {
     pub authorisation_ttl: Duration,
     /// How long a key's mapping is not trusted after a write with an unknown outcome.
     pub ambiguous_write_hold: Duration,
+    /// Whether the operator states that the cache devices are encrypted. Only then do they get objects under SSE-KMS.
+    pub is_disk_encrypted: bool,
     /// Which uploads populate the cache.
     pub write_allocate: WriteAllocate,
     /// How many shards list `metadata/` folders, each one at a time. Listings get at most half of the origin's

@@ -148,6 +148,7 @@ fn node_json((port, result): &Node) -> Value {
     let mut node = json!(Summary::of(&[sample]));
     node["admin"] = json!(port.host());
     node["block"] = sample.0["block"].clone();
+    node["disk_withheld_bytes"] = json!(number(&sample.0["disk"]["withheld_bytes"]));
     node["state"] = json!(sample.state());
     node["write_back"] = sample.0["write_back"].clone();
     node["wal"] = sample.0["wal"].clone();
@@ -193,6 +194,7 @@ fn report(nodes: &[Node], total: &Summary, balances: &Balances, advice: &Advice)
     let samples = nodes.iter().filter_map(|(_, result)| result.as_ref().ok());
     parts.extend(crate::block::status_text(samples.map(|sample| &sample.0["block"])));
     parts.extend(nodes.iter().filter_map(isolation_warning));
+    parts.extend(nodes.iter().filter_map(encryption_warning));
     let failures = nodes.iter().filter_map(|(_, result)| result.as_ref().err());
     parts.extend(
         failures.map(|it| format!("{}: {}", Style::Red.paint("error"), escape(&it.message))),
@@ -210,6 +212,19 @@ fn isolation_warning((port, result): &Node) -> Option<String> {
             "{}: {} has no other member, and peer connections were refused; its log has the cause",
             Style::Yellow.paint("warning"),
             port.host()
+        )
+    })
+}
+
+fn encryption_warning((port, result): &Node) -> Option<String> {
+    let bytes = number(&result.as_ref().ok()?.0["disk"]["withheld_bytes"]);
+    (bytes > 0).then(|| {
+        format!(
+            "{}: {} has cached {} of objects under SSE-KMS only in memory; if its cache devices are \
+             encrypted, set disk.encrypted = true",
+            Style::Yellow.paint("warning"),
+            port.host(),
+            size_text(bytes)
         )
     })
 }

@@ -320,6 +320,8 @@ pub(crate) fn config(shape: &NodeShape) -> Config {
     config.credentials = vec![ClientCredential::new(KEYS.0, KEYS.1)];
     let shards = u64::from(shape.shards);
     config.server.shard_count = shape.shards;
+    // So that objects under SSE-KMS are also read from the device.
+    config.disk.encrypted = true;
     // Smaller than a file or a flag may say: small worlds meet their limits sooner.
     config.cache.block_bytes = shape.geometry.block_bytes;
     let SmallGeometry { data_sector_bytes, metadata_sector_bytes, .. } = shape.geometry;

@@ -186,6 +186,8 @@ labels! {
         Refused = "refused",
         /// Runs of bytes that the admission policy declined.
         Unadmitted = "unadmitted",
+        /// Bytes of objects under SSE-KMS that were not stored, because the device is not stated to be encrypted.
+        WithheldBytes = "withheld_bytes",
         /// Bytes that the admission policy accepted.
         AdmittedBytes = "admitted_bytes",
         /// Records that were evicted.

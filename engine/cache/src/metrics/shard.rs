@@ -261,6 +261,10 @@ impl ShardCounters {
         self.cells.disk[what.index()].set(count);
     }
 
+    pub(crate) fn withheld_from_disk(&self, bytes: u64) {
+        self.cells.disk[DiskCount::WithheldBytes.index()].add(bytes);
+    }
+
     /// Sets the last `errno` of a cache device, or zero.
     #[inline]
     pub(crate) fn disk_error(&self, number: u64) {

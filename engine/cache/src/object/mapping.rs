@@ -94,6 +94,11 @@ impl Mapping {
         }
     }
 
+    /// Whether the origin encrypts the object with a KMS key, in one layer (SSE-KMS) or two (DSSE-KMS).
+    pub(crate) fn is_under_kms(&self) -> bool {
+        memchr::memmem::find(&self.headers, b"x-amz-server-side-encryption: aws:kms").is_some()
+    }
+
     /// The store of a slice's first byte, and the leading part of the slice that is in that store.
     pub(crate) fn first_of_a_class(&self, slice: ByteRange) -> (StoreClass, ByteRange) {
         if slice.start >= self.tail_start {

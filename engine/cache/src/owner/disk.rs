@@ -315,10 +315,14 @@ fn next_read(shard: &Shard, want: &BlockWant, permit: &FillPermit) -> ByteRange 
 }
 
 /// Writes a fetched run to the device if admission accepts it. If the device is busy, the run joins the backlog.
+/// All bytes of objects reach the device through here, also those of uploads and from peers.
 pub(crate) fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
     let Some(disk) = &shard.owner.disk else { return };
     if run.is_empty() {
         return;
+    }
+    if !shard.settings.is_disk_encrypted && want.mapping.is_under_kms() {
+        return shard.counters.withheld_from_disk(run.len());
     }
     // Report hits first, because this run may cause evictions on the device.
     report_memory_hits(shard);

@@ -94,6 +94,9 @@ section! {
         mapping_bytes: u64 = key(BUDGET, Some("256MiB"),
             "Disk space for the versions, headers and checksums of immutable objects, across all shards. Each device has a \
              copy.");
+        encrypted: bool = key(Kind::Boolean, Some("false"),
+            "States that all cache devices are on encrypted storage; the node itself does not encrypt. Otherwise objects \
+             under SSE-KMS are cached only in memory.");
         admission = key(Kind::Choice(AdmissionKind::NAMES), Some(AreaPolicies::DEFAULT.admission.name()),
             "Which data is written once the device is full. second-touch: data that was recently fetched from the origin \
              before, and a limited amount of new data on trial. Table metadata, footers and protected data, such as warmed \

@@ -421,6 +421,7 @@ fn settings(config: &Config) -> NodeSettings {
         },
         authorisation_ttl: config.cache.authorisation_ttl,
         ambiguous_write_hold: config.cache.ambiguous_write_hold,
+        is_disk_encrypted: config.disk.encrypted,
         write_allocate: config.cache.write_allocate,
         listing_shards: config.server.shard_count.min(listings_max),
         // Twice what a read takes that waits for memory and then for three attempts at a silent origin.

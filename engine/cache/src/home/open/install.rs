@@ -34,10 +34,7 @@ pub(super) enum Shown {
 /// Whether only a response with bytes shows that this identity may read the object. S3 checks the permission to use a
 /// KMS key for a GET, but not for a HEAD.
 pub(super) fn needs_decryption(mapping: &Mapping, signer: &Signer) -> bool {
-    const KMS_LINE: &[u8] = b"x-amz-server-side-encryption: aws:kms";
-    *signer.without_terms() != Signer::Node
-        && mapping.length > 0
-        && memchr::memmem::find(&mapping.headers, KMS_LINE).is_some()
+    *signer.without_terms() != Signer::Node && mapping.length > 0 && mapping.is_under_kms()
 }
 
 /// Installs the mapping from a response, and records the identity as authorised.
