@@ -156,6 +156,20 @@ def test_a_column_that_needs_a_wider_type_is_refused_and_not_rounded(up, tmp_pat
     assert [project.rows(f"SELECT amount FROM {table} WHERE id = 5") for table in tables] == [[[10]]] * len(tables)
 
 
+CONNECTS = """
+import os
+from dbt.adapters.nilas.connections import NilasCredentials
+NilasCredentials("lake", "db", os.environ["NILAS_SQL_ENDPOINT"].replace("127.0.0.1", "0.0.0.0"), "key", "secret").client()
+"""
+
+
+@pytest.mark.long
+def test_the_key_is_sent_in_plain_beyond_loopback_only_if_that_is_allowed(up):
+    refused = subprocess.run([sys.executable, "-c", CONNECTS], env=up.variables, capture_output=True, text=True, check=False)
+    assert refused.returncode and "set NILAS_ALLOW_HTTP=true" in refused.stderr
+    subprocess.run([sys.executable, "-c", CONNECTS], env=up.variables | {"NILAS_ALLOW_HTTP": "true"}, check=True)
+
+
 def test_an_error_shows_its_line(up):
     profile = dict(re.findall(r'(\w+): "?([^"\n]+)', up.nilas("connect", "dbt").stdout))
     authorization = CLIENT["Client"].basic(profile["access_key"], profile["secret_key"])

@@ -12,7 +12,7 @@ const PREFIX: &str = "NILAS_";
 /// The variable that names the file; it is not a key.
 pub(super) const FILE_VARIABLE: &str = "NILAS_CONFIG";
 /// Variables of the `nilas` command and the SDKs, which may share a shell with the node.
-const COMMAND_VARIABLES: [&str; 9] = [
+const COMMAND_VARIABLES: [&str; 10] = [
     "NILAS_ADMIN_ENDPOINT",
     "NILAS_ADMIN_TOKEN",
     "NILAS_CREDENTIALS_FILE",
@@ -20,6 +20,7 @@ const COMMAND_VARIABLES: [&str; 9] = [
     "NILAS_SQL_TOKEN",
     "NILAS_PLATFORM_ENDPOINT",
     "NILAS_TOKEN",
+    "NILAS_ALLOW_HTTP",
     "NILAS_TRIGGER",
     "NILAS_OUTPUT",
 ];

@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import http.client
+import ipaddress
 import json
 import os
 import ssl
@@ -34,6 +35,7 @@ class Server:
         self._url = urlsplit(url)
         if self._url.scheme not in ("http", "https"):
             raise ValueError(f"the endpoint {url} must start with http:// or https://")
+        self._is_exposed = self._url.scheme == "http" and not _is_loopback(self._url.hostname or "")
         self._authorization = authorization
         self._timeout = timeout
 
@@ -62,6 +64,9 @@ class Server:
         self, method: str, target: str, body: bytes | None = None, headers: dict[str, str] | None = None, timeout: float = 0
     ) -> Iterator[http.client.HTTPResponse]:
         """A successful response, whose body has not been read."""
+        if self._is_exposed and os.environ.get("NILAS_ALLOW_HTTP") not in ("true", "1"):
+            problem = f"the secret key or token would reach {self._url.hostname} in plain text"
+            raise NilasError(f"{problem}; use an https:// endpoint, or set NILAS_ALLOW_HTTP=true", "invalid_input")
         headers = {**HEADERS, "Authorization": self._authorization(), **(headers or {})}
         try:
             with contextlib.closing(self._connection(timeout or self._timeout)) as connection:
@@ -81,6 +86,13 @@ class Server:
         if self._url.scheme == "https":
             return http.client.HTTPSConnection(self._url.netloc, timeout=timeout, context=_tls(os.environ.get("AWS_CA_BUNDLE")))
         return http.client.HTTPConnection(self._url.netloc, timeout=timeout)
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
 
 
 @functools.cache

@@ -6,6 +6,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { parse, stringify } from "./json.js";
 
 const RETRY_DELAYS_MS = [100, 400, 1500, 3000];
+/** `URL` has normalised the other spellings of these addresses. */
+const LOOPBACK = /^(localhost|127(\.\d+){3}|\[::1\])$/;
 const HEADERS = { "cache-control": "no-cache", "content-type": "application/json" };
 
 /**
@@ -107,6 +109,11 @@ export class Server {
    */
   async open(method, target, { body, headers, timeout = this.#timeout, signal }) {
     const isSecure = this.#url.protocol === "https:";
+    const { hostname } = this.#url;
+    if (!isSecure && !LOOPBACK.test(hostname) && !["true", "1"].includes(process.env.NILAS_ALLOW_HTTP ?? "")) {
+      const problem = `the secret key or token would reach ${hostname} in plain text`;
+      throw new NilasError(`${problem}; use an https:// endpoint, or set NILAS_ALLOW_HTTP=true`, "invalid_input");
+    }
     const transport = await (isSecure ? import("node:https") : import("node:http"));
     const request = transport.request(this.#url, {
       method,

@@ -22,6 +22,7 @@ use serde_json::json;
 use crate::cli::examples;
 use crate::exit::{Exit, Failure, Report};
 use crate::output::{self, escape};
+use crate::plain_http;
 use crate::up::variables::variable;
 
 const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:9004";
@@ -127,7 +128,7 @@ impl ConnectionArguments {
         let endpoint = self.endpoint.or_else(|| variable("NILAS_PLATFORM_ENDPOINT"));
         Ok(CatalogSettings {
             name: String::new(),
-            url: catalog_url(endpoint.as_deref().unwrap_or(DEFAULT_ENDPOINT))?,
+            url: private_catalog_url(endpoint.as_deref().unwrap_or(DEFAULT_ENDPOINT))?,
             proof: proof.map_or_else(credentials, Ok)?,
             ca_bundle: self.ca_bundle,
             requests_in_flight_max: LOADS_IN_FLIGHT_MAX,
@@ -156,6 +157,14 @@ pub(crate) fn catalog_url(platform: &str) -> Result<String, Failure> {
         platform.strip_suffix("/catalog").filter(|it| !it.ends_with('/')).unwrap_or(platform);
     nilas_origin::Endpoint::parse(root).map_err(|it| Exit::InvalidInput.because(it))?;
     Ok(format!("{root}/catalog"))
+}
+
+/// The same for a command that sends a secret there.
+pub(crate) fn private_catalog_url(platform: &str) -> Result<String, Failure> {
+    let url = catalog_url(platform)?;
+    let root = nilas_origin::Endpoint::parse(url.strip_suffix("/catalog").unwrap_or(&url));
+    plain_http::check(&root.map_err(|it| Exit::InvalidInput.because(it))?)?;
+    Ok(url)
 }
 
 fn credentials() -> Result<ProofSource, Failure> {

@@ -17,6 +17,7 @@ pub mod launch;
 mod manual;
 mod object;
 mod output;
+mod plain_http;
 mod progress;
 mod purge;
 mod session;

@@ -1,14 +1,13 @@
 //! `nilas session`: exchanges this machine's AWS key for session credentials of a node, and prints them as a
 //! `credential_process` does. The key goes only to `--endpoint`, and no variable or profile can change that address.
 
-use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::Args;
 use hyper::{Method, Uri};
 use nilas_base::UnixMillis;
 use nilas_net::date::iso_date;
-use nilas_origin::{OriginRequest, S3Settings, fetch_own_key};
+use nilas_origin::{Endpoint, OriginRequest, S3Settings, fetch_own_key};
 use nilas_service::access::{EXCHANGE_BYTES_MAX, EXCHANGE_QUERY, ExchangeKey, ExchangeRequest};
 use serde_json::json;
 
@@ -40,7 +39,10 @@ pub(crate) struct SessionArguments {
 
 impl SessionArguments {
     pub(crate) async fn run(self) -> Result<Report, Failure> {
-        if !self.allow_http && !is_private(&self.endpoint) {
+        let endpoint = Endpoint::parse(&self.endpoint.to_string());
+        if !self.allow_http
+            && endpoint.map_err(|it| Exit::InvalidInput.because(it))?.is_remote_http()
+        {
             return Err(Exit::InvalidInput.because(
                 "the secret key would cross the network in plain text; use an https:// endpoint, or add --allow-http",
             ));
@@ -86,12 +88,4 @@ async fn exchange(client: &Client, asked: &ExchangeRequest) -> Result<ExchangeKe
     };
     let ErrorDocument { code, message } = ErrorDocument::of(response).await;
     Err(exit.because(format!("no session: {}: {}", escape(&code), escape(&message))))
-}
-
-/// Whether nobody on the network can read what is sent to an endpoint.
-fn is_private(endpoint: &Uri) -> bool {
-    let host = endpoint.host().unwrap_or_default().trim_matches(['[', ']']);
-    endpoint.scheme_str() == Some("https")
-        || host == "localhost"
-        || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }

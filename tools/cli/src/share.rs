@@ -17,7 +17,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::net::TcpStream;
 
-use crate::catalog::catalog_url;
+use crate::catalog::private_catalog_url;
 use crate::connect::pasteable;
 use crate::credential::{CredentialsFile, NewItem};
 use crate::exit::{Exit, Failure, Report};
@@ -75,7 +75,7 @@ impl ShareArguments {
             Some(path) => CredentialsFile::new(path),
             None => CredentialsFile::new(required("NILAS_CREDENTIALS_FILE")?),
         };
-        let own_catalog = catalog_url(&platform)?;
+        let own_catalog = private_catalog_url(&platform)?;
         let platform = own_catalog.strip_suffix("/catalog").unwrap_or(&own_catalog);
         let own_host = host_of(platform);
         if self.host.is_none() && is_internal(&own_host) {

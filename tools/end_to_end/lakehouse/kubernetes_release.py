@@ -140,6 +140,7 @@ class Release:
             "NILAS_SQL_ENDPOINT": f"{self.scheme}://nilas-query.{self.home}.svc:9003",
             "NILAS_PLATFORM_ENDPOINT": f"{self.scheme}://nilas-platform.{self.home}.svc:9004",
             **(dict.fromkeys(["AWS_CA_BUNDLE", "CURL_CA_BUNDLE", "PGSSLROOTCERT"], CA_BUNDLE) if self.scheme == "https" else {}),
+            **({"NILAS_ALLOW_HTTP": "true"} if self.scheme == "http" else {}),
         }
         container = {key: spec["containers"][0][key] for key in ("name", "image", "securityContext", "volumeMounts")}
         container["env"] = [{"name": name, "value": value} for name, value in variables.items()]

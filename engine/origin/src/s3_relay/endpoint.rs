@@ -66,6 +66,12 @@ impl Endpoint {
         self.port
     }
 
+    /// Whether it is plain HTTP beyond loopback, so that others could read a secret that is sent to it.
+    pub fn is_remote_http(&self) -> bool {
+        let is_loopback = self.host.parse().is_ok_and(|it: std::net::IpAddr| it.is_loopback());
+        !self.is_tls && !is_loopback && self.host != "localhost"
+    }
+
     /// The value of the `Host` header, which omits the scheme's default port.
     pub fn host_header(&self) -> String {
         match (self.is_tls, self.port) {

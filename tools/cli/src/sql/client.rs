@@ -17,6 +17,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use crate::exit::{Exit, Failure};
+use crate::plain_http;
 
 /// Where `nilas-query` listens by default.
 pub(crate) const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:9003";
@@ -186,10 +187,12 @@ impl Client {
         })?;
         let (Some(key), Some(method), Some(uri)) = (key, request.method_ref(), request.uri_ref())
         else {
+            plain_http::check(&self.endpoint)?;
             let token = self.token.as_deref().unwrap_or_default();
             return Ok(request.header(AUTHORIZATION, format!("Bearer {token}")));
         };
         if !self.server.verifies_signatures {
+            plain_http::check(&self.endpoint)?;
             let pair = BASE64_STANDARD.encode(format!("{}:{}", key.access_key, key.secret_key));
             return Ok(request.header(AUTHORIZATION, format!("Basic {pair}")));
         }

@@ -2,6 +2,9 @@
 
 import contextlib
 import dataclasses
+import ipaddress
+import os
+import urllib.parse
 from collections.abc import Iterator
 
 from dbt_common.exceptions import DbtConfigError, DbtDatabaseError
@@ -10,6 +13,13 @@ from dbt.adapters.contracts.connection import AdapterResponse, Connection, Conne
 from dbt.adapters.sql import SQLConnectionManager
 
 from .client import Client, Cursor, NilasError
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
 
 
 @dataclasses.dataclass
@@ -36,6 +46,10 @@ class NilasCredentials(Credentials):
     def client(self) -> Client:
         if not self.endpoint.startswith(("http://", "https://")):
             raise DbtConfigError(f"the endpoint {self.endpoint} must start with http:// or https://")
+        host = urllib.parse.urlsplit(self.endpoint).hostname or ""
+        if self.endpoint.startswith("http://") and not _is_loopback(host) and os.environ.get("NILAS_ALLOW_HTTP") not in ("true", "1"):
+            problem = f"the secret key or token would reach {host} in plain text"
+            raise DbtConfigError(f"{problem}; use an https:// endpoint, or set NILAS_ALLOW_HTTP=true")
         if self.token and not self.access_key:
             authorization = f"Bearer {self.token}"
         elif self.access_key and self.secret_key and not self.token:
