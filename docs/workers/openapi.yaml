@@ -1137,6 +1137,7 @@ components:
         requests_per_replica: {type: integer}
         idle_ms: {type: integer}
         public: {type: boolean}
+        callers: {$ref: "#/components/schemas/Strings"}
         writable: {$ref: "#/components/schemas/Strings"}
         volume: {type: [string, "null"]}
         on_idle: {enum: [suspend, stop]}

@@ -1,8 +1,9 @@
-//! The gateway: finds the container that a request names, checks the credential, and passes the request on.
+//! The gateway: finds the container that a request names, checks the caller (`admission`), and passes the request on.
 //!
 //! `listener` has the clients' connections and `pool` those to replicas. `upstream` sends one request, with the headers
 //! of `headers`. A WebSocket is either passed on by `tunnel` or held by `hibernation`.
 
+mod admission;
 mod affinity;
 mod early_response;
 mod headers;
@@ -67,10 +68,12 @@ async fn admit(containers: &Containers, head: &mut Parts) -> Result<(Target, Lea
         return Err(ErrorKind::InvalidInput.error("CONNECT is not supported; use a WebSocket"));
     }
     let name = headers::container_name(head)?;
-    let is_authenticated = head.headers.contains_key(AUTHORIZATION)
-        && containers.platform.authenticate(&head.headers).is_ok();
+    let has_credential = head.headers.contains_key(AUTHORIZATION);
+    let key =
+        has_credential.then(|| containers.platform.authenticate(&head.headers).ok()).flatten();
+    let is_authenticated = key.is_some();
     let affinity = Affinity::new(&head.headers, containers.platform.scheme());
-    let target = Target { name, is_authenticated, affinity };
+    let target = Target::new(name, key, affinity);
     let lease = target.acquire(containers).await.map_err(|error| match error.kind {
         // This says what is wrong with the credential.
         ErrorKind::Unauthenticated => {

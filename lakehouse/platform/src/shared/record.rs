@@ -21,7 +21,7 @@ use nilas_base::MIB;
 use nilas_launcher::Image;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use container::{Container, OnIdle, Shape, WebSockets};
+pub(crate) use container::{Container, DEPLOYMENT_CALLER, OnIdle, Shape, WebSockets};
 pub(crate) use database::{Database, Durability};
 pub(crate) use document::{Lines, RecordError};
 pub(crate) use folder::Folder;

@@ -146,11 +146,19 @@ impl Socket {
     /// Waits until the gateway stops, or the client may no longer use the container.
     async fn withdrawn(&self) -> CloseFrame {
         let mut revisions = self.client.containers.services.revisions();
-        let refused = revisions.wait_for(|all| {
-            self.target.check(all.get(&self.target.name).map(Arc::as_ref)).is_err()
-        });
+        let refused = async {
+            loop {
+                let revision = revisions.borrow_and_update().get(&self.target.name).cloned();
+                let checked = self.target.check(&self.client.containers, revision.as_deref()).await;
+                // If the catalog is unavailable, the socket's next message repeats the check.
+                let is_refused = checked.is_err_and(|it| it.kind != ErrorKind::Unavailable);
+                if is_refused || revisions.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
         match self.client.term.run_until_cancelled(refused).await {
-            Some(_) => close_frame(close_code::AWAY, "the container is undeployed or private"),
+            Some(()) => close_frame(close_code::AWAY, "the container is undeployed or private"),
             None => close_frame(close_code::RESTART, "the gateway is stopping; connect again"),
         }
     }

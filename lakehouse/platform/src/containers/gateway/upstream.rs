@@ -5,6 +5,7 @@
 //! the same replica, so that a request which crashes its server cannot spread.
 
 use std::pin::Pin;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -15,10 +16,11 @@ use http::{Request, Response, StatusCode, Version};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::Either;
 use hyper::body::Incoming;
+use nilas_http::caller::NodeKey;
 
 use super::affinity::Affinity;
-use super::headers;
 use super::pool::{Connection, RequestBody};
+use super::{admission, headers};
 use crate::containers::{Containers, Lease, Refusal};
 use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::registry::{Revision, State};
@@ -31,24 +33,40 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(60);
 /// A container, as one client may use it.
 pub(super) struct Target {
     pub name: String,
-    pub is_authenticated: bool,
+    key: Option<NodeKey>,
+    /// The sequence number of the revision that last admitted the key, or 0.
+    admitted_by: AtomicI64,
     pub affinity: Affinity,
 }
 
 impl Target {
+    pub(crate) fn new(name: String, key: Option<NodeKey>, affinity: Affinity) -> Target {
+        Target { name, key, admitted_by: AtomicI64::new(0), affinity }
+    }
+
     /// Fails unless the revision is that of a container which the client may use.
-    pub(crate) fn check(&self, revision: Option<&Revision>) -> Result<()> {
+    pub(crate) async fn check(
+        &self,
+        containers: &Containers,
+        revision: Option<&Revision>,
+    ) -> Result<()> {
         let deployed = revision.filter(|it| it.state != State::Undeployed);
-        match deployed.and_then(|it| it.record.container.as_ref()) {
-            None => Err(self.unknown()),
-            Some(container) if container.public || self.is_authenticated => Ok(()),
-            Some(_) => Err(ErrorKind::Unauthenticated.error("the container is not public")),
+        let found = deployed.and_then(|it| Some((it, it.record.container.as_ref()?)));
+        let Some((revision, container)) = found else { return Err(self.unknown()) };
+        if container.public || self.admitted_by.load(Ordering::Relaxed) == revision.sequence {
+            return Ok(());
         }
+        let Some(key) = &self.key else {
+            return Err(ErrorKind::Unauthenticated.error("the container is not public"));
+        };
+        admission::check(containers, key, &revision.record, container).await?;
+        self.admitted_by.store(revision.sequence, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Waits for a replica. Its revision can be older than the latest, and both must admit the client.
     pub(crate) async fn acquire(&self, containers: &Containers) -> Result<Lease> {
-        self.check(containers.services.revision(&self.name).as_deref())?;
+        self.check(containers, containers.services.revision(&self.name).as_deref()).await?;
         let lease = containers.acquire(&self.name, self.affinity.replica.as_deref()).await;
         let lease = lease.map_err(|refusal| match refusal {
             Refusal::Unknown => self.unknown(),
@@ -56,7 +74,7 @@ impl Target {
             // The cause can quote the container's output, which only administrators may read.
             Refusal::Failed => self.failed("did not start"),
         })?;
-        self.check(Some(lease.revision()))?;
+        self.check(containers, Some(lease.revision())).await?;
         Ok(lease)
     }
 

@@ -10,9 +10,10 @@ use nilas_config::parse_duration;
 use nilas_launcher::Image;
 use serde::{Deserialize, Serialize};
 
+use super::check_name;
 use super::document::{Entry, Result};
 
-pub(super) const KEYS: [&str; 15] = [
+pub(super) const KEYS: [&str; 16] = [
     "image",
     "command",
     "port",
@@ -23,12 +24,15 @@ pub(super) const KEYS: [&str; 15] = [
     "requests_per_replica",
     "idle",
     "public",
+    "callers",
     "writable",
     "volume",
     "on_idle",
     "websockets",
     "session_affinity",
 ];
+/// No access key contains a slash, so the two kinds of callers cannot be confused.
+pub(crate) const DEPLOYMENT_CALLER: &str = "deployment/";
 const PORT_DEFAULT: u16 = 8080;
 const REPLICAS_DEFAULT: u32 = 8;
 const REPLICAS: RangeInclusive<u32> = 1..=1000;
@@ -68,6 +72,9 @@ pub(crate) struct Container {
     pub idle_ms: u64,
     /// Whether requests need no credential.
     pub public: bool,
+    /// Who may call it without covering its grants: access keys, and deployments after [`DEPLOYMENT_CALLER`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub callers: Vec<String>,
     /// Directories in private memory, besides `/tmp`. None lies within another, or within the volume.
     pub writable: Vec<String>,
     /// The directory that outlives a stateful instance.
@@ -143,6 +150,7 @@ pub(super) fn container(top: Entry<'_>) -> Result<Container> {
         requests_per_replica: requests.unwrap_or(REQUESTS_DEFAULT),
         idle_ms: top.optional("idle", idle_ms)?.unwrap_or(IDLE_DEFAULT_MS),
         public: top.optional("public", Entry::boolean)?.unwrap_or(false),
+        callers: top.list("callers", caller)?,
         writable: top
             .optional("writable", |it| writable(it, volume.as_deref()))?
             .unwrap_or_default(),
@@ -202,6 +210,20 @@ fn image(entry: Entry<'_>) -> Result<Image> {
         ));
     }
     Ok(Image { reference, ..Image::default() })
+}
+
+fn caller(entry: Entry<'_>) -> Result<String> {
+    let caller = entry.text()?;
+    let is_valid = match caller.strip_prefix(DEPLOYMENT_CALLER) {
+        Some(deployment) => check_name(deployment).is_ok(),
+        None => !caller.is_empty() && caller != "*" && !caller.contains('/'),
+    };
+    if !is_valid {
+        return Err(
+            entry.expected("an access key, or a worker or container as \"deployment/NAME\"")
+        );
+    }
+    Ok(caller)
 }
 
 fn health(entry: Entry<'_>) -> Result<String> {

@@ -138,6 +138,7 @@ fn each_mistake_of_a_container_is_reported_with_its_line_and_what_to_change() {
         ("health = \"/a\\r\\nHost: b\"", 4, "such as \"/healthz\""),
         ("health = '/a#b'", 4, "such as \"/healthz\""),
         ("public = 'false'", 4, "without quotes"),
+        ("callers = ['worker/orders']", 4, "deployment/NAME"),
         ("idle = '0'", 4, "such as \"5m\""),
         ("replicas_max = 0", 4, "from 1 to 1000"),
         ("volume = '/data'", 4, "needs shape"),
