@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from lakehouse import packages, programs, runs, up
+from lakehouse import packages, postgres, programs, runs, up
 from lakehouse.cluster import wait_until
 from lakehouse.node import quiet_environment
 from lakehouse.recorder import BINARIES
@@ -171,6 +171,33 @@ def test_npm_packages_are_installed_without_credentials(workers: Workers, index:
     assert after_edit(workers, name, files) == ["hello hello"]
 
 
+CONNECTS = """
+import socket, sys
+for port in sys.argv[1:]:
+    try:
+        with socket.create_connection(("127.0.0.1", int(port))) as connection:
+            connection.sendall(b"GET /healthz HTTP/1.0\\r\\n\\r\\n")
+            print("port", port, "open" if connection.recv(1) else "closed")
+    except ConnectionError:
+        print("port", port, "closed")
+"""
+
+
+def test_package_scripts_reach_the_index_but_no_port_of_the_lake(workers: Workers, index: str) -> None:
+    if not workers.call("GET", "/v1/sandbox")["isolated"]:
+        pytest.skip("this machine cannot create sandboxes")
+    lake = [workers.node.endpoint.port, workers.node.admin_port, workers.query.port, workers.platform.port, workers.platform.gateway_port]
+    ports = {str(port): "closed" for port in lake} | {index.rpartition(":")[2]: "open"}
+    manifest = {
+        "dependencies": {},
+        "scripts": {"postinstall": f"python3 connects.py {' '.join(ports)}"},
+        # Not even a URL in a manifest opens a port of the lake.
+        "homepage": f"http://127.0.0.1:{workers.node.admin_port}",
+    }
+    run = run_once(workers, shell("") | {"package.json": json.dumps(manifest), "connects.py": CONNECTS})
+    assert dict(line.split()[1:] for line in run.printed() if line.startswith("port ")) == ports
+
+
 def test_code_that_is_no_longer_used_leaves_the_cache_and_returns(workers: Workers) -> None:
     name = runs.deploy(workers, shell("echo here"))
     workers.finished(workers.start_run(name))
@@ -203,3 +230,14 @@ def test_without_a_working_runc_only_a_required_sandbox_stops_the_start(
         started = up.descendants(platform.pid)
         os.killpg(platform.pid, signal.SIGKILL)
         wait_until(lambda: not started.keys() & up.processes().keys(), lambda: started)
+
+
+def test_a_lake_without_a_working_runc_serves_sql_and_refuses_workers(tmp_path: pathlib.Path) -> None:
+    (tmp_path / "runc").write_text("#!/bin/sh\necho no namespaces here >&2; exit 1\n")
+    (tmp_path / "runc").chmod(0o755)
+    postgres.binaries()
+    with up.Up(tmp_path / "lake", variables={"PATH": f"{tmp_path}:{os.environ['PATH']}"}, needs_sandbox=True) as lake:
+        lake.sql("CREATE SCHEMA shop")
+        lake.nilas("init", tmp_path / "orders")
+        refusal = lake.nilas("deploy", tmp_path / "orders", status=2).stderr
+        assert "no sandbox can be started" in refusal and "set platform.sandbox to auto" in refusal

@@ -134,9 +134,9 @@ impl Launcher {
             plan = spawn_blocking(move || plan.add_home(&locked).map(|()| plan)).await??;
         }
         let (mut parent, control) = self.spawn_parent(&plan).await?;
-        let routes = network::routes(if has_own_network { &plan.spec.destinations } else { &[] });
+        let routes = if has_own_network { network::routes(&plan.spec) } else { Vec::new() };
         let frozen = Arc::new(Notify::new());
-        let relays = relay::start(&control, routes, &frozen).await?;
+        let relays = relay::start(&control, routes, &plan.spec.closed_ports, &frozen).await?;
         let shared = Arc::new(Shared {
             directory: plan.directory,
             isolation: plan.isolation,

@@ -1,6 +1,6 @@
 //! The description of one instance: a run, a replica or a database.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -46,6 +46,11 @@ pub struct Spec {
     pub has_host_network: bool,
     /// Otherwise, the hosts and TCP ports that it can reach.
     pub destinations: Vec<(String, u16)>,
+    /// The TCP ports that it can also reach at any IPv4 address, except for link-local ones. Names then resolve as on
+    /// the machine. It excludes `destinations`, and applies only to sandboxes.
+    pub open_ports: BTreeSet<u16>,
+    /// Ports that stay closed at the machine's own addresses, even if they are in `open_ports`.
+    pub closed_ports: BTreeSet<u16>,
     /// The limit of memory, which includes `/tmp` and `writable`.
     pub memory_bytes: u64,
     /// The limit of CPU time, in cores.

@@ -147,7 +147,7 @@ async fn create(
     source: Source,
     author: &str,
 ) -> Result<()> {
-    options::check(databases, &record)?;
+    options::check(databases, &record).await?;
     registry::databases::check_create(databases, &record).await?;
     let exclusive = exclusive(databases, &record).await?;
     let error = match exclusive.start(record.clone(), source).await {

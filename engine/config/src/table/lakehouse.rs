@@ -132,7 +132,8 @@ section! {
             "Jobs that this process runs at a time.");
         sandbox: SandboxMode = key(SandboxMode::KIND, Some("required"),
             "required: run workers only in a sandbox. auto: use one if the machine allows it. off: run workers as plain \
-             child processes, which can read this process's files.");
+             child processes, which can read this process's files. If you set required yourself, a platform that can \
+             start neither sandboxes nor Pods does not start.");
         gateway_listen: SocketAddr = key(Kind::Address, Some("127.0.0.1:9005"),
             "Address on which containers are served, by the first label of the host name, with the settings of [tls].");
         postgres_listen: SocketAddr = key(Kind::Address, Some("127.0.0.1:9006"),
@@ -166,6 +167,7 @@ section! {
         query: String = url_or_listener(settings, platform::query, query::listen);
         /// The node's URL for the catalog's clients, without a trailing slash.
         s3_endpoint: Option<String> = url(settings, platform::s3_endpoint);
+        sandbox_is_set: bool = settings.is_set(platform::sandbox);
         gateway_listen_is_set: bool = settings.is_set(platform::gateway_listen);
         postgres_listen_is_set: bool = settings.is_set(platform::postgres_listen);
         /// The bound on all reservations of memory, in bytes.

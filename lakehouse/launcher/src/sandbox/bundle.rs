@@ -172,15 +172,19 @@ fn write_settings(etc: &Path, spec: &Spec, user: u32) -> io::Result<()> {
     fs::write(etc.join("hostname"), "localhost\n")?;
     // As in Docker and Pods, the machine's zone does not apply. Debian's list of zones has a link to this file.
     symlink("/usr/share/zoneinfo/UTC", etc.join("localtime"))?;
-    if spec.has_host_network {
-        for name in ["hosts", "resolv.conf"] {
-            fs::write(etc.join(name), fs::read(Path::new("/etc").join(name)).unwrap_or_default())?;
+    if spec.has_host_network || !spec.open_ports.is_empty() {
+        fs::write(etc.join("hosts"), fs::read("/etc/hosts").unwrap_or_default())?;
+        let mut resolver = fs::read("/etc/resolv.conf").unwrap_or_default();
+        if !spec.has_host_network {
+            // Only TCP is relayed.
+            resolver.extend(b"\noptions use-vc\n");
         }
+        fs::write(etc.join("resolv.conf"), resolver)?;
         return fs::write(etc.join("nsswitch.conf"), "hosts: files dns\n");
     }
     let mut hosts = "127.0.0.1 localhost\n".to_owned();
-    for route in network::routes(&spec.destinations) {
-        hosts += &format!("{} {}\n", route.inside.ip(), route.host);
+    for route in network::routes(spec) {
+        hosts += &format!("{} {}\n", route.inside.ip(), route.host.unwrap_or_default());
     }
     fs::write(etc.join("hosts"), hosts)?;
     fs::write(etc.join("nsswitch.conf"), "hosts: files\n")

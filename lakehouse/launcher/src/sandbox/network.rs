@@ -1,5 +1,6 @@
 //! The sandbox's network: a namespace with only a loopback interface, and a listening socket for each destination.
 //! A destination keeps its name and port, so TLS and request signatures work without proxy settings.
+//! For an open port, every address is local to the namespace, so one socket accepts the connections to all of them.
 
 use std::fs;
 use std::io::{self, IoSlice};
@@ -21,35 +22,47 @@ use super::Spec;
 
 /// Host names get the addresses from here upwards.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
+pub(super) const DNS_PORT: u16 = 53;
 const LOOPBACK_INDEX: u32 = 1;
 const NETLINK_HEADER_BYTES: usize = 16;
 /// Each socket in transit takes most of a KiB of this buffer, which the kernel doubles. So about ten are ready.
 const CONTROL_BUFFER_BYTES: usize = 4 << 10;
 const SUPPLY_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Connections to `inside` go to the same port of `host`.
+/// Connections to `inside` go to the same port of `host`, or without one to the address that they were made to.
 pub(super) struct Route {
-    pub(super) host: String,
+    pub(super) host: Option<String>,
     pub(super) inside: SocketAddr,
 }
 
-/// One route for each distinct destination. The parent and the launcher both compute this.
-pub(super) fn routes(destinations: &[(String, u16)]) -> Vec<Route> {
+/// One route for each distinct destination or open port. The parent and the launcher both compute this.
+pub(super) fn routes(spec: &Spec) -> Vec<Route> {
+    if !spec.open_ports.is_empty() {
+        assert!(
+            spec.destinations.is_empty(),
+            "their sockets could collide with those of open ports"
+        );
+        let mut ports = spec.open_ports.clone();
+        ports.insert(DNS_PORT);
+        let route = |port| Route { host: None, inside: (Ipv4Addr::UNSPECIFIED, port).into() };
+        return ports.into_iter().map(route).collect();
+    }
     let mut routes: Vec<Route> = Vec::new();
-    for (host, port) in destinations {
+    for (host, port) in &spec.destinations {
         let host = host.trim_matches(['[', ']']).to_ascii_lowercase();
         let address = if let Ok(address) = host.parse() {
             address
         } else if host == "localhost" {
             Ipv4Addr::LOCALHOST.into()
-        } else if let Some(earlier) = routes.iter().find(|route| route.host == host) {
+        } else if let Some(earlier) = routes.iter().find(|route| route.host.as_ref() == Some(&host))
+        {
             earlier.inside.ip()
         } else {
             Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + routes.len() as u32).into()
         };
         let inside = SocketAddr::new(address, *port);
         if routes.iter().all(|route| route.inside != inside) {
-            routes.push(Route { host, inside });
+            routes.push(Route { host: Some(host), inside });
         }
     }
     routes
@@ -73,8 +86,12 @@ pub(super) fn enter_namespaces(spec: &Spec) -> io::Result<()> {
     unshare(UnshareFlags::NEWNET)
         .and_then(|()| enable_loopback())
         .map_err(|error| failed("create a network namespace", error))?;
-    for Route { host, inside } in routes(&spec.destinations) {
-        listen(inside).map_err(|error| failed(&format!("relay {host}"), error))?;
+    if !spec.open_ports.is_empty() {
+        make_all_addresses_local().map_err(|error| failed("add a route", error))?;
+    }
+    for Route { host, inside } in routes(spec) {
+        let name = host.unwrap_or_else(|| format!("port {}", inside.port()));
+        listen(inside).map_err(|error| failed(&format!("relay {name}"), error))?;
     }
     if !spec.ports.is_empty() {
         // The command has no capabilities, but may listen on port 80. This applies only to the new namespace.
@@ -109,7 +126,7 @@ fn unshare(namespace: UnshareFlags) -> io::Result<()> {
 }
 
 fn listen(address: SocketAddr) -> io::Result<()> {
-    if !address.ip().is_loopback() {
+    if !address.ip().is_loopback() && !address.ip().is_unspecified() {
         add_address(address.ip())?;
     }
     Ok(send(TcpListener::bind(address)?)?)
@@ -143,6 +160,17 @@ fn add_address(address: IpAddr) -> io::Result<()> {
     body.extend(libc::IFA_LOCAL.to_ne_bytes());
     body.extend(octets);
     netlink(libc::RTM_NEWADDR, libc::NLM_F_CREATE | libc::NLM_F_REPLACE, &body)
+}
+
+/// `ip route add local default dev lo`. The body is an `rtmsg` and one attribute.
+fn make_all_addresses_local() -> io::Result<()> {
+    let (family, table) = (libc::AF_INET as u8, libc::RT_TABLE_LOCAL);
+    let mut body =
+        vec![family, 0, 0, 0, table, libc::RTPROT_BOOT, libc::RT_SCOPE_HOST, libc::RTN_LOCAL];
+    body.extend(0_u32.to_ne_bytes());
+    body.extend([8, libc::RTA_OIF].map(u16::to_ne_bytes).concat());
+    body.extend(LOOPBACK_INDEX.to_ne_bytes());
+    netlink(libc::RTM_NEWROUTE, libc::NLM_F_CREATE, &body)
 }
 
 /// Sends the kernel one request. Its acknowledgement has a negated error number after the header.

@@ -1,7 +1,9 @@
 //! Accepts connections on the sockets that listen inside a sandbox, and copies their bytes to the real destinations.
 
+use std::collections::BTreeSet;
 use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 
-use super::network::Route;
+use super::network::{DNS_PORT, Route};
 
 /// Open connections of one sandbox. Further ones are closed at once.
 const CONNECTIONS_MAX: usize = 256;
@@ -24,6 +26,7 @@ const BUFFER_BYTES: usize = 32 << 10;
 pub(super) async fn start(
     control: &UnixStream,
     routes: Vec<Route>,
+    closed_ports: &BTreeSet<u16>,
     frozen: &Arc<Notify>,
 ) -> io::Result<JoinSet<()>> {
     let mut relays = JoinSet::new();
@@ -35,9 +38,11 @@ pub(super) async fn start(
         };
         let listener = std::net::TcpListener::from(socket);
         listener.set_nonblocking(true)?;
+        let is_closed_here = closed_ports.contains(&route.inside.port());
         relays.spawn(serve(
             TcpListener::from_std(listener)?,
             route,
+            is_closed_here,
             slots.clone(),
             Arc::clone(frozen),
         ));
@@ -61,7 +66,13 @@ fn try_receive(control: &UnixStream) -> io::Result<Option<OwnedFd>> {
     }))
 }
 
-async fn serve(listener: TcpListener, route: Route, slots: Arc<Semaphore>, frozen: Arc<Notify>) {
+async fn serve(
+    listener: TcpListener,
+    route: Route,
+    is_closed_here: bool,
+    slots: Arc<Semaphore>,
+    frozen: Arc<Notify>,
+) {
     let mut connections = JoinSet::new();
     let mut freezing = std::pin::pin!(frozen.notified());
     loop {
@@ -80,7 +91,11 @@ async fn serve(listener: TcpListener, route: Route, slots: Arc<Semaphore>, froze
         };
         while connections.try_join_next().is_some() {}
         let Ok(slot) = slots.clone().try_acquire_owned() else { continue };
-        let (host, port) = (route.host.clone(), route.inside.port());
+        let host = route.host.clone().or_else(|| {
+            let target = inside.local_addr().ok()?;
+            is_open(target, is_closed_here).then(|| target.ip().to_string())
+        });
+        let (Some(host), port) = (host, route.inside.port()) else { continue };
         connections.spawn(async move {
             if let Err(error) = copy(inside, &host, port).await {
                 tracing::debug!(host, port, %error, "a connection of a sandbox failed");
@@ -88,6 +103,19 @@ async fn serve(listener: TcpListener, route: Route, slots: Arc<Semaphore>, froze
             drop(slot);
         });
     }
+}
+
+/// Whether a connection to an open port may go to this address.
+fn is_open(target: SocketAddr, is_closed_here: bool) -> bool {
+    // A cloud's metadata service hands out the machine's credentials there. Some clouds have their resolver there too.
+    let is_link_local = matches!(target.ip(), IpAddr::V4(address) if address.is_link_local());
+    if is_link_local && target.port() != DNS_PORT {
+        return false;
+    }
+    // Only the machine's own addresses can be bound.
+    !is_closed_here
+        || UdpSocket::bind((target.ip(), 0))
+            .is_err_and(|it| it.kind() == io::ErrorKind::AddrNotAvailable)
 }
 
 async fn copy(mut inside: TcpStream, host: &str, port: u16) -> io::Result<()> {

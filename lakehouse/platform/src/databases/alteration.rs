@@ -30,6 +30,7 @@ pub(super) async fn alter(
     let mut record = find(databases, name)?.record.clone();
     options.apply(&mut record)?;
     check_placement(databases, &record)
+        .await
         .map_err(|(_, cause)| ErrorKind::InvalidInput.error(cause))?;
     if options.sets_durability() {
         stream::method(databases, &record)?;

@@ -101,13 +101,13 @@ impl Adjustable {
 }
 
 /// Checks that this platform can run a new or restored database.
-pub(crate) fn check(databases: &Databases, record: &Record) -> Result<()> {
+pub(crate) async fn check(databases: &Databases, record: &Record) -> Result<()> {
     let name = record.name.as_str();
     check_name(name).map_err(invalid)?;
     if RESERVED_NAMES.contains(&name) {
         return Err(invalid(format!("Postgres reserves the name {name}; choose another")));
     }
-    check_placement(databases, record).map_err(|(_, cause)| invalid(cause))?;
+    check_placement(databases, record).await.map_err(|(_, cause)| invalid(cause))?;
     stream::method(databases, record)?;
     logins::admin(databases, record).map(drop)
 }

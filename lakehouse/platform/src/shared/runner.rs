@@ -6,6 +6,7 @@ mod bundles;
 mod cache;
 mod code;
 mod dependencies;
+mod installer_ports;
 mod machine;
 mod manifests;
 mod packages;
@@ -75,8 +76,8 @@ impl Runner {
     }
 
     /// Fails if nothing may run on this machine.
-    pub(crate) fn check_local(&self) -> Result<(), String> {
-        self.machine.check()
+    pub(crate) async fn check_local(&self) -> Result<(), String> {
+        self.machine.check().await
     }
 
     async fn runtimes(&self) -> &Runtimes {

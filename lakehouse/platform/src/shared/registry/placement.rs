@@ -5,13 +5,13 @@ use crate::shared::services::capacity::Resources;
 use crate::shared::{Context, credentials, pods, runner};
 
 /// The error has the key of the record to change, and the cause.
-pub(crate) fn check_placement(
+pub(crate) async fn check_placement(
     context: &Context,
     record: &Record,
 ) -> Result<(), (&'static str, String)> {
     match record.placement {
         Placement::Local => {
-            context.runner.check_local().map_err(|cause| ("placement", cause))?;
+            context.runner.check_local().await.map_err(|cause| ("placement", cause))?;
             let fits = |key, wanted| context.capacity.check(wanted).map_err(|cause| (key, cause));
             fits("memory", Resources::new(record.memory_bytes, 0.0))?;
             fits("cpu", Resources::new(0, record.cpu))

@@ -62,7 +62,7 @@ pub(super) async fn check(context: &Context, archive: &Archive) -> Result<(Recor
             container.files = Some(code::files_digest(archive).await?);
         }
     }
-    check_placement(context, &record).map_err(|(key, cause)| lines.error(key, cause))?;
+    check_placement(context, &record).await.map_err(|(key, cause)| lines.error(key, cause))?;
     if record.image().is_some() && record.placement == Placement::Local {
         require_sandbox(context).await.map_err(|cause| lines.error("image", cause))?;
     }

@@ -1,5 +1,5 @@
 //! Installs `requirements.txt` and `package.json`. Packages run their own code while they install, so that happens in
-//! a sandbox which has the network, but neither credentials nor the deployment's secrets.
+//! a sandbox which reaches package servers, but has neither the lake's ports, credentials nor the deployment's secrets.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,8 +9,8 @@ use std::time::Duration;
 use nilas_launcher::sandbox::{Mount, Spec};
 use serde_json::Value;
 
-use super::Program;
 use super::cache::{CODE, INSIDE, PACKAGES};
+use super::{Program, installer_ports};
 use crate::shared::harness::{self, Assignment, Failure};
 use crate::shared::logs::Kind;
 use crate::shared::record::Record;
@@ -24,6 +24,8 @@ const PASSED_PREFIXES: [&str; 5] = ["PIP_", "NPM_CONFIG_", "HTTP_PROXY", "HTTPS_
 /// Those that name a file of certificates, which the sandbox then needs too.
 const CERTIFICATE_VARIABLES: [&str; 4] =
     ["PIP_CERT", "NPM_CONFIG_CAFILE", "SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS"];
+const PORTS_HINT: &str =
+    " (if it could not connect to a port other than 80 and 443, add that server to grants.hosts)";
 
 pub(super) struct Installer {
     file: &'static str,
@@ -45,7 +47,8 @@ pub(super) async fn install(program: &Program<'_>, root: &Path) -> Result<(), Fa
         let mut spec = Spec::default();
         spec.mounts.push(mount);
         runner.add_system(&mut spec).await;
-        spec.has_host_network = true;
+        let (platform, record) = (&program.context.platform, &program.deployed.record);
+        installer_ports::confine(platform, record, &root.join(CODE), &mut spec);
         let assignment = Assignment { program: path, directory, ..Assignment::default() };
         installer.run(program, spec, assignment).await?;
     }
@@ -100,8 +103,11 @@ impl Installer {
             environment,
             ..assignment
         };
+        let hint = if spec.open_ports.is_empty() { "" } else { PORTS_HINT };
         let result = program.supervise(spec, &assignment, time_max(record)).await.map(drop);
-        result.map_err(|it| Failure::retryable(format!("installing {file} failed: {}", it.message)))
+        result.map_err(|it| {
+            Failure::retryable(format!("installing {file} failed: {}{hint}", it.message))
+        })
     }
 }
 
@@ -110,7 +116,7 @@ pub(super) fn time_max(record: &Record) -> Duration {
     record.timeout().max(INSTALL_TIME)
 }
 
-fn passed_variables(spec: &mut Spec) -> BTreeMap<String, String> {
+pub(super) fn passed_variables(spec: &mut Spec) -> BTreeMap<String, String> {
     // A rootless sandbox looks like root to pip. Unlike the flag, the variable suits old versions too.
     let mut passed = BTreeMap::from([("PIP_ROOT_USER_ACTION".to_owned(), "ignore".to_owned())]);
     for (name, value) in std::env::vars_os() {

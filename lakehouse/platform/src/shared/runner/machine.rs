@@ -18,6 +18,8 @@ use crate::shared::platform::Platform;
 const UNCONFINED: &str =
     "workers run without a sandbox, and can use the network and all files of the platform's user";
 const REMEDY: &str = "install runc, and run the platform as root or allow user namespaces";
+const WAIVER: &str =
+    "set platform.sandbox to auto, which lets workers and their packages read the platform's keys";
 const UNLIMITED: &str = "the memory, CPU and processes of workers are not limited, because the \
     platform cannot create cgroups; run it as root, or run nilas-platform as the only process of a \
     systemd unit with Delegate=yes";
@@ -32,18 +34,16 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// Only a required sandbox is tried before this returns. A platform that can start Pods runs without it.
+    /// Fails only if the operator has set `required`, and nothing could run. By default, a machine without sandboxes still
+    /// serves the catalog, and refuses deployments.
     pub(super) async fn new(platform: &Platform, directory: &Path) -> Result<Arc<Self>, String> {
         let plain = Launcher::new(directory)
             .map_err(|it| format!("cannot use {} (platform.path): {it}", directory.display()))?;
         let mode = platform.settings.sandbox;
         let private_paths = private_paths(&platform.config.settings);
         let machine = Arc::new(Self { mode, plain, isolated: OnceCell::new(), private_paths });
-        if mode == SandboxMode::Required {
-            machine.isolated().await;
-        }
-        if platform.settings.kubernetes_namespace.is_none() {
-            machine.check()?;
+        if platform.settings.sandbox_is_set && platform.settings.kubernetes_namespace.is_none() {
+            machine.check().await?;
         }
         let reporting = Arc::clone(&machine);
         tokio::spawn(async move {
@@ -55,18 +55,21 @@ impl Machine {
     }
 
     /// Fails if a sandbox is required and there is none.
-    pub(super) fn check(&self) -> Result<(), String> {
-        match self.isolated.get() {
-            Some(Err(cause)) if self.mode == SandboxMode::Required => Err(format!(
+    pub(super) async fn check(&self) -> Result<(), String> {
+        if self.mode != SandboxMode::Required {
+            return Ok(());
+        }
+        match self.isolated().await {
+            Ok(_) => Ok(()),
+            Err(cause) => Err(format!(
                 "platform.sandbox is required, but no sandbox can be started ({cause}); {REMEDY}, \
-                 or set platform.sandbox to auto, or use the placement kubernetes"
+                 or use the placement kubernetes, or {WAIVER}; then restart the platform"
             )),
-            _ => Ok(()),
         }
     }
 
     pub(super) async fn launcher(&self) -> Result<&Launcher, String> {
-        self.check()?;
+        self.check().await?;
         match self.mode {
             SandboxMode::Off => Ok(&self.plain),
             _ => Ok(self.isolated().await.as_ref().unwrap_or(&self.plain)),
@@ -83,9 +86,9 @@ impl Machine {
         }
         match self.isolated().await {
             Ok(launcher) => (!launcher.has_limits()).then(|| UNLIMITED.to_owned()),
-            Err(cause) if self.mode == SandboxMode::Required => {
-                Some(format!("only Pods can run, since no sandbox can be started ({cause})"))
-            }
+            Err(cause) if self.mode == SandboxMode::Required => Some(format!(
+                "only Pods can run, since no sandbox can be started ({cause}); {REMEDY}, or {WAIVER}"
+            )),
             Err(cause) => Some(format!("{UNCONFINED} ({cause}); {REMEDY}")),
         }
     }

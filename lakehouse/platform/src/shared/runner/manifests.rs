@@ -26,7 +26,8 @@ const PIP_PLAIN_OPTIONS: [&str; 8] = [
 ];
 /// Both installers take a name with one of these for a file.
 const ARCHIVE_ENDINGS: [&str; 7] = [".whl", ".zip", ".tar", ".tgz", ".tbz", ".txz", ".tlz"];
-const NPM_FILES: [&str; 4] = ["package.json", "package-lock.json", "npm-shrinkwrap.json", ".npmrc"];
+pub(super) const NPM_FILES: [&str; 4] =
+    ["package.json", "package-lock.json", "npm-shrinkwrap.json", ".npmrc"];
 /// What npm runs when it installs a project's packages.
 const NPM_SCRIPTS: [&str; 8] = [
     "preinstall",
@@ -76,6 +77,10 @@ impl Manifests {
             fs::write(path, content)?;
         }
         Ok(())
+    }
+
+    pub(super) fn into_contents(self) -> Vec<Vec<u8>> {
+        self.0.into_values().collect()
     }
 
     fn add_pip(&mut self, code: &Path) -> Option<()> {
