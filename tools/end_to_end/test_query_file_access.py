@@ -213,3 +213,15 @@ def test_a_table_that_its_catalog_restricts_is_refused_although_it_is_cached(que
             else:
                 assert values(process, "people") == [1, 2], name
             catalog.lift()
+
+
+def test_a_catalog_can_demand_server_side_planning_for_all_its_tables(query, origin):
+    with TableCatalog(origin) as catalog:
+        table = catalog.create("people", 1, 2)
+        catalog.play("/v1/config", 200, json.dumps({"defaults": {"scan-planning-mode": "server"}}).encode())
+        with query.start(catalogs=[catalog.item()]) as process:
+            with pytest.raises(QueryFailed, match="scan-planning-mode=server"):
+                values(process, "people")
+            body = {"metadata-location": table.metadata_location, "metadata": table.metadata, "config": {"scan-planning-mode": "client"}}
+            catalog.play("*/tables/people", 200, json.dumps(body).encode())
+            assert values(process, "people") == [1, 2]

@@ -2,13 +2,14 @@
 //! separator come from the server, and keep its encoding.
 
 use super::percent::{decode, encode, encode_illegal, segment};
-use super::{Namespace, ServerConfig, TableName};
+use super::{LoadedTable, Namespace, ServerConfig, TableName};
 
 /// The unit separator, which joins namespace levels unless the server configures another.
 pub(super) const SEPARATOR_DEFAULT: &str = "%1F";
 const CREDENTIALS_ENDPOINT: &str =
     "GET /v1/{prefix}/namespaces/{namespace}/tables/{table}/credentials";
 const VIEWS_ENDPOINT: &str = "GET /v1/{prefix}/namespaces/{namespace}/views";
+const PLANNING_MODE: &str = "scan-planning-mode";
 
 /// A GET request to the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +40,8 @@ pub struct Routes {
     separator_decoded: String,
     has_credentials: bool,
     has_views: bool,
+    /// The `scan-planning-mode` of tables that name none.
+    planning_mode: Option<String>,
 }
 
 impl Routes {
@@ -62,7 +65,18 @@ impl Routes {
             separator_decoded: decode(separator),
             has_credentials: config.has(CREDENTIALS_ENDPOINT, false),
             has_views: config.has(VIEWS_ENDPOINT, false),
+            planning_mode: config.property(PLANNING_MODE, None).map(str::to_owned),
         }
+    }
+
+    /// What forbids a client to read the table's files as they are. The table's own planning mode replaces the
+    /// catalog's.
+    pub fn restriction(&self, table: &LoadedTable) -> Option<&'static str> {
+        if table.has_read_restrictions {
+            return Some("read-restrictions");
+        }
+        let mode = table.config.get(PLANNING_MODE).or(self.planning_mode.as_ref());
+        mode.filter(|it| it.eq_ignore_ascii_case("server")).map(|_| "scan-planning-mode=server")
     }
 
     /// One page of the namespaces directly in `parent`.

@@ -21,8 +21,8 @@ pub struct LoadedTable {
     pub config: Properties,
     /// Vended credentials for the table's files.
     pub credentials: StorageCredentials,
-    /// The member of the response that forbids a client to read the table's files as they are, if there is one.
-    pub restriction: Option<&'static str>,
+    /// Whether the response has masks or filters that a reader must apply.
+    pub has_read_restrictions: bool,
 }
 
 /// The result of loading a table.
@@ -49,17 +49,12 @@ struct TableBody<'a> {
 
 impl TableBody<'_> {
     /// Kinds of restrictions that are unknown here count too.
-    fn restriction(&self) -> Option<&'static str> {
+    fn has_read_restrictions(&self) -> bool {
         let is_empty = |it: &Value| it.is_null() || it.as_array().is_some_and(Vec::is_empty);
-        let is_unrestricted = match &self.read_restrictions {
-            Value::Object(members) => members.values().all(is_empty),
-            other => is_empty(other),
-        };
-        if !is_unrestricted {
-            return Some("read-restrictions");
+        match &self.read_restrictions {
+            Value::Object(members) => !members.values().all(is_empty),
+            other => !is_empty(other),
         }
-        let mode = self.config.get("scan-planning-mode");
-        mode.filter(|it| it.eq_ignore_ascii_case("server")).map(|_| "scan-planning-mode=server")
     }
 }
 
@@ -74,7 +69,7 @@ impl TableAnswer {
         if !metadata.starts_with('{') {
             return Err(CatalogError::unusable("the table's metadata is not a JSON object"));
         }
-        let restriction = body.restriction();
+        let has_read_restrictions = body.has_read_restrictions();
         let config = body.config;
         let vended = body.storage_credentials.unwrap_or_default();
         Ok(TableAnswer::Loaded(Box::new(LoadedTable {
@@ -83,7 +78,7 @@ impl TableAnswer {
             metadata: answer.body.slice_ref(metadata.as_bytes()),
             credentials: StorageCredentials::new(vended, &config)?,
             config,
-            restriction,
+            has_read_restrictions,
         })))
     }
 }

@@ -161,7 +161,8 @@ impl TableCache {
     ) -> Result<CatalogEntry> {
         let cached = cached.as_deref();
         let etag = cached.filter(|entry| self.is_usable(entry)).and_then(|it| it.etag.as_deref());
-        let request = catalog.routes().await?.table(&name.in_catalog(), etag);
+        let routes = catalog.routes().await?;
+        let request = routes.table(&name.in_catalog(), etag);
         let (action, requested) = (format!("load the table {name}"), self.now(name));
         let response = catalog.get(&request, &action).await.and_then(|response| {
             let table = TableAnswer::read(&response, etag.is_some());
@@ -174,7 +175,11 @@ impl TableCache {
         self.counters.misses.fetch_add(1, Ordering::Relaxed);
         match response {
             Ok(TableAnswer::Loaded(table)) => {
-                let entry = self.entry(name, *table, requested, cached, files).await?;
+                let restriction = routes.restriction(&table);
+                let mut entry = self.entry(name, *table, requested, cached, files).await?;
+                if let Some(restriction) = restriction {
+                    entry.metadata = Err(restricted(name, restriction));
+                }
                 if cached.is_none_or(|it| it.metadata_key != entry.metadata_key) {
                     self.forget_versions_before(&entry, files).await;
                 }
@@ -223,14 +228,8 @@ impl TableCache {
         previous: Option<&CatalogEntry>,
         files: &FileCaches,
     ) -> Result<CatalogEntry> {
-        let LoadedTable {
-            etag,
-            metadata_location,
-            metadata: json,
-            credentials,
-            config,
-            restriction,
-        } = table;
+        let LoadedTable { etag, metadata_location, metadata: json, credentials, config, .. } =
+            table;
         let token = config.get("token").filter(|token| !token.is_empty()).map(Secret::new);
         let metadata_location = metadata_location.unwrap_or_default();
         // An ETag is often derived from the location, which a table that is created again repeats if it is numbered.
@@ -265,7 +264,7 @@ impl TableCache {
         Ok(CatalogEntry {
             location,
             metadata_location,
-            metadata: restriction.map_or(metadata, |it| Err(restricted(name, it))),
+            metadata,
             credentials,
             token,
             tables_endpoint: config.get(ownership::ENDPOINT_PROPERTY).cloned(),
