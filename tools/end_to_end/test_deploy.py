@@ -343,6 +343,7 @@ def test_terraform_user_data_configures_a_working_node(tmp_path, origin, disks, 
         assert config.with_name("lifecycle.py").read_bytes() == program and "enable --now nilas-lifecycle nilas\n" in commands
         host.verify_units()
         settings = host.settings()
+        assert settings["disk"]["encrypted"]
         assert settings["disk"]["data_bytes"] == data_bytes and len(settings["disk"]["devices"]) == len(disks.split())
         assert settings.get("cluster", {}).get("seeds") == (["127.0.0.2", "127.0.0.1"] if is_cluster else None)
         role = {"AWS_ACCESS_KEY_ID": origin.access_key, "AWS_SECRET_ACCESS_KEY": origin.secret_key}
@@ -357,3 +358,11 @@ def test_terraform_user_data_configures_a_working_node(tmp_path, origin, disks, 
 def test_doctor_in_a_pod_reads_the_nodes_configuration():
     [container] = render_chart(VALUES)["StatefulSet"]["spec"]["template"]["spec"]["containers"]
     assert {"name": "NILAS_CONFIG", "value": container["args"][1]} in container["env"]
+
+
+def test_the_catalog_proxy_listens_beyond_loopback_only_with_tls_or_if_plain_http_is_stated():
+    flags = ["--validate", "--catalog.name=c", "--catalog.url=http://c", "--catalog.token=t", "--catalog.proxy_listen=0.0.0.0:8181"]
+    status, text = run(flags)
+    assert status == 1 and "proxy_plain_http = true" in text
+    assert run([*flags, "--catalog.proxy_plain_http=true"])[0] == 0
+    assert run([*flags, "--tls.certificate=c", "--tls.private_key=k"])[0] == 0
