@@ -22,7 +22,7 @@ VALUES = {"existingSecret": "keys", "replicas": 1, "platform": {"enabled": True}
 def test_platform_pods_are_optional_and_leave_the_nodes_alone():
     output(tool("helm"), "lint", "--strict", CHART, "--values=-", input=json.dumps(VALUES))
     flags = "--set=cluster.existingSecret=keys,serviceMonitor.enabled=true,query.enabled=true,config.catalog[0].name=lake"
-    without = render({"existingSecret": "keys", "replicas": 1, "platform": None}, flags)
+    without = render(VALUES | {"platform": None}, flags)
     objects = render(VALUES, flags, "--set=platform.workerSecret=workers")
     assert "nilas-platform" not in json.dumps(without)
     kinds = ("ConfigMap", "Deployment", "Service", "ServiceMonitor")
