@@ -4,10 +4,12 @@ A caller is admitted unless the response refuses its credentials or rights. The 
 """
 
 import base64
+import dataclasses
 import fnmatch
 import hashlib
 import json
 import re
+import tomllib
 
 import botocore.auth
 import botocore.awsrequest
@@ -21,6 +23,7 @@ from lakehouse.admin_token import generated_token
 from lakehouse.cluster import wait_until
 from lakehouse.recorder import REPOSITORY
 from lakehouse.routes import every_route
+from lakehouse.scoped import READ_WRITE, Scoped
 from lakehouse.up import Up
 
 pytestmark = pytest.mark.usefixtures("needs_node")
@@ -36,7 +39,7 @@ COLUMNS = {
     "None": ["nobody", "wrong secret", "wrong token"],
     "Token": ["admin token"],
     "Session": ["session"],
-    "Scoped": ["scoped"],
+    "Scoped": ["scoped", "ended run", "removed replica"],
     "`read_only`": ["read_only"],
     "`read_write`": ["read_write"],
     "Limited": ["limited"],
@@ -84,12 +87,15 @@ S3_REQUESTS = {
 }
 # These come with the status 400, from OAuth2 and from S3 Vectors.
 OTHER_REFUSALS = ("unauthorized_client", "Nilas does not support")
+# A replica sees only the sockets of its container, and gets a 404 for any other.
+HIDDEN = ("POST /v1/sockets/{id}", "removed replica", 404)
 # For routes that read the body before they check rights.
 COMMIT = {"identifier": {"namespace": ["n"], "name": "t"}, "requirements": [], "updates": []}
 BODIES = {
     "POST /v1/query": {"sql": "SELECT * FROM n.t"},
     "POST /catalog/v1/namespaces/{namespace}/tables/{table}": COMMIT,
     "POST /catalog/v1/transactions/commit": {"table-changes": [COMMIT]},
+    "POST /v1/events": {"specversion": "1.0", "id": "1", "source": "test", "type": "test"},
     "POST /v1/queues/{name}/messages": {"messages": [{"body": 1}]},
     "POST /v1/queues/{name}/receive": {"group": "g"},
     "POST /v1/queues/{name}/ack": {"group": "g", "receipt": "1.a"},
@@ -102,7 +108,10 @@ def documented_rows():
     section = (REPOSITORY / "SECURITY.md").read_text().partition("## Who may do what")[2].partition("\n## ")[0]
     header, _, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in section.splitlines() if line.startswith("|"))
     assert header[2:] == list(COLUMNS)
-    return [(row[0], re.findall(r"`([^`]+)`", row[1]), {name for name, cell in zip(COLUMNS, row[2:], strict=True) if cell}) for row in rows]
+    return [
+        (row[0], re.findall(r"`([^`]+)`", row[1]), {name for name, cell in zip(COLUMNS, row[2:], strict=True) if cell})
+        for row in rows
+    ]
 
 
 def row_of(route, rows):
@@ -117,7 +126,7 @@ def row_of(route, rows):
 class Lake:
     """A lake with the table `n.t`, and each caller's credentials: a key, or an `Authorization` header."""
 
-    def __init__(self, up):
+    def __init__(self, up, session_secret):
         self.http = requests.Session()
         # A server may close a connection after a refusal, which would fail the next request on it.
         self.http.headers["Connection"] = "close"
@@ -127,7 +136,9 @@ class Lake:
         up.sql("CREATE SCHEMA n")
         up.sql("CREATE TABLE n.t (id BIGINT)")
         wait_until(lambda: self.http.get(f"{up.info['platform']}/v1/runs", auth=key).ok, up.child.text)
-        [vended] = self.http.get(f"{up.info['catalog']}/v1/namespaces/n/tables/t/credentials", auth=key).json()["storage-credentials"]
+        [vended] = self.http.get(f"{up.info['catalog']}/v1/namespaces/n/tables/t/credentials", auth=key).json()[
+            "storage-credentials"
+        ]
         self.folder = vended["prefix"].removeprefix("s3://lake/").rstrip("/") + "/"
         self.callers = {
             "nobody": "",
@@ -137,20 +148,34 @@ class Lake:
             "session": "Session " + self.http.post(f"{up.info['sql']}/dashboard/session", auth=key).json()["token"],
             "scoped": tuple(vended["config"][f"s3.{name}"] for name in ("access-key-id", "secret-access-key", "session-token")),
         } | {name: (name, f"{name}-secret") for name in KEYS}
+        for caller, subject in {"ended run": "run:other:1:1", "removed replica": "replica:other:1"}.items():
+            self.callers[caller] = dataclasses.astuple(
+                Scoped.issue(("lake", self.folder, READ_WRITE), secret=session_secret, subject=subject)
+            )
 
     def build(self, route):
         """The request, and the service for which keys sign it, if they do."""
         headers, body = {"Content-Type": "application/json"}, json.dumps(BODIES.get(route.request, {}))
         if route.port == "S3":
             key = f"{self.folder}object"
-            method, target = S3_REQUESTS[route.request].replace("OBJECT", f"/lake/{key}").replace("FOLDER", self.folder.replace("/", "%2F")).split()
+            method, target = (
+                S3_REQUESTS[route.request]
+                .replace("OBJECT", f"/lake/{key}")
+                .replace("FOLDER", self.folder.replace("/", "%2F"))
+                .split()
+            )
             headers |= {"x-amz-copy-source": f"lake/{key}"} if "Copy" in route.request else {}
             body = f"<Delete><Object><Key>{key}</Key></Object></Delete>" if route.request == "DeleteObjects" else ""
             headers["Content-MD5"] = base64.b64encode(hashlib.md5(body.encode()).digest()).decode()
             service = "s3"
         else:
             method, template = route.request.split()
-            values = {"namespace": "n", "table": "t", "name": "n.t" if route.port == "Query" else "absent", "method": "ListActions"}
+            values = {
+                "namespace": "n",
+                "table": "t",
+                "name": "n.t" if route.port == "Query" else "absent",
+                "method": "ListActions",
+            }
             target = re.sub(r"{\*?(\w+)}", lambda match: values.get(match[1], "1"), template)
             service = "s3vectors" if re.fullmatch(r"/[A-Z]\w+", target) else None
         if target.endswith("/oauth/tokens"):
@@ -185,21 +210,25 @@ class Lake:
         with self.http.request(request.method, request.url, headers=headers, data=body, stream=True, timeout=60) as response:
             # The body of a feed never ends.
             status, text = response.status_code, response.text if "Content-Length" in response.headers else ""
-        is_refused = status in (401, 403) or response.headers.get("grpc-status") in ("7", "16") or any(it in text for it in OTHER_REFUSALS)
+        is_refused = (
+            status in (401, 403) or response.headers.get("grpc-status") in ("7", "16") or any(it in text for it in OTHER_REFUSALS)
+        )
         # Like S3, the node takes another scheme of authorisation for a malformed request.
         is_foreign = route.port == "S3" and status == 400 and isinstance(self.callers[caller], str)
-        return not (is_refused or is_foreign), f"{status} {text[:150]}"
+        return not (is_refused or is_foreign or (route.request, caller, status) == HIDDEN), f"{status} {text[:150]}"
 
 
 @pytest.fixture
 def lake(tmp_path):
     postgres.binaries()
     entries = ({"access_key": name, "secret_key": f"{name}-secret"} | rights for name, rights in KEYS.items())
-    lines = ("[[credentials]]\n" + "".join(f"{name} = {json.dumps(value)}\n" for name, value in entry.items()) for entry in entries)
+    lines = (
+        "[[credentials]]\n" + "".join(f"{name} = {json.dumps(value)}\n" for name, value in entry.items()) for entry in entries
+    )
     (tmp_path / "keys.toml").write_text("".join(lines))
     variables = {"NILAS_AUTH_CREDENTIALS_FILE": str(tmp_path / "keys.toml"), "NILAS_MONITORING_ADMIN_IDLE_CPU_PERCENT": "100"}
     with Up(tmp_path / "lake", variables=variables) as up:
-        yield Lake(up)
+        yield Lake(up, tomllib.loads((tmp_path / "lake" / "nilas.toml").read_text())["auth"]["session_secret"])
 
 
 def test_the_table_has_every_route_and_no_pattern_without_one():
