@@ -6,6 +6,7 @@ import boto3
 import botocore
 import botocore.config
 import botocore.exceptions
+import pyarrow.fs
 import pytest
 import requests
 
@@ -128,6 +129,24 @@ def test_a_wider_listing_has_every_other_object_on_pages_of_any_size(lake, name,
         assert [key for key in listed if key and not key.endswith(".new")] == ORDINARY_OBJECTS
     folders = pages.paginate(Bucket="lake", Prefix="nilas/", Delimiter="/").search("CommonPrefixes[].Prefix")
     assert list(folders) == ["nilas/tables/"]
+
+
+@pytest.mark.parametrize("operation", ["list_objects", "list_objects_v2"])
+def test_a_page_of_one_key_is_not_empty_if_system_objects_come_first(lake, operation):
+    page = getattr(client(lake, "reader"), operation)(Bucket="lake", Prefix="nilas/tables/", MaxKeys=1)
+    assert [it["Key"] for it in page["Contents"]] == ["nilas/tables/nilas_system/a"]
+
+
+def test_arrow_finds_the_folders_that_a_key_may_read(lake):
+    def type_of(name, path):
+        files = pyarrow.fs.S3FileSystem(access_key=name, secret_key=SECRET, region=REGION, endpoint_override=lake.endpoint.url)
+        return files.get_file_info(path).type
+
+    assert type_of("reader", "lake/nilas/tables") == type_of("prefix-admin", "lake/nilas") == pyarrow.fs.FileType.Directory
+    s3 = client(lake, "prefix-admin")
+    assert error_code(s3.head_object, Bucket="lake", Key="archives") == "404"
+    assert error_code(s3.head_object, Bucket="lake", Key="archives2") == "403"
+    assert error_code(s3.list_objects_v2, Bucket="lake", Prefix="archives") == "AccessDenied"
 
 
 def test_a_session_for_the_bucket_reaches_no_system_object(lake):

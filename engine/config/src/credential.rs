@@ -99,10 +99,13 @@ fn read_one(item: &Item<'_>, inputs: &Inputs) -> Result<ClientCredential, Config
             return Err(item.wrong(&problem, "keep one of them"));
         }
     };
+    let prefixes: Vec<String> = item.read::<Option<_>>(credentials::prefixes).unwrap_or_default();
     let scope = Scope {
         mode: item.read::<Option<_>>(credentials::mode).unwrap_or(Mode::Admin),
         buckets: item.read::<Option<_>>(credentials::buckets).unwrap_or_default(),
-        prefixes: key_starts(item.read::<Option<_>>(credentials::prefixes).unwrap_or_default()),
+        // A prefix may name an object. Arrow also sends a HEAD for a folder's name, and fails if that is denied.
+        objects: prefixes.iter().filter(|it| !it.ends_with(['/', '*'])).cloned().collect(),
+        prefixes: key_starts(prefixes),
     };
     let limits = LimitNumbers {
         requests_per_second_max: item.read(credentials::requests_per_second_max),

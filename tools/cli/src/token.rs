@@ -19,8 +19,8 @@ impl GeneratedTokenArguments {
         let port = AdminPort::new(&self.admin, None, None)?;
         let Ok(Some((_, token))) = port.generated_token().await else {
             return Err(Exit::Denied.because(format!(
-                "no node at {} gives out a token; run this beside the node, as its user or as root, \
-                 or set server.admin_token and use that",
+                "no node at {} gives out a token; if it has server.admin_token, use that. Otherwise \
+                 check that it runs, and run this beside it, as its user or as root",
                 port.host()
             )));
         };

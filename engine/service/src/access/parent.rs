@@ -120,7 +120,7 @@ mod tests {
         let grandchild = vend(&open(&child).unwrap());
         assert_eq!(open(&grandchild).unwrap().scoped.as_ref().unwrap().subject, "key:alice");
         let within = |mode, prefix: &str| Grant {
-            scope: Scope { mode, buckets: Vec::new(), prefixes: vec![prefix.to_owned()] },
+            scope: Scope { mode, prefixes: vec![prefix.to_owned()], ..Scope::default() },
             ..alice()
         };
         let limit = LimitNumbers { requests_per_second_max: Some(1), ..LimitNumbers::default() };

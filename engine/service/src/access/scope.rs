@@ -35,6 +35,8 @@ pub struct Scope {
     pub buckets: Vec<Glob>,
     /// Under which beginnings of keys; everywhere where there is none.
     pub prefixes: Vec<String>,
+    /// Whole keys that it covers beside `prefixes`.
+    pub objects: Vec<String>,
 }
 
 impl Scope {
@@ -52,7 +54,7 @@ impl Scope {
         let Some(bucket) = target.bucket else { return Ok(()) };
         self.admits_bucket(bucket)?;
         match target.key {
-            Some(key) => self.admits_key(key)?,
+            Some(key) => self.admits_object(key)?,
             None => self.admits_on_bucket(head, operation)?,
         }
         self.admits_sources(head)
@@ -64,7 +66,7 @@ impl Scope {
             return Err(refusal(mode_sentence(Mode::ReadWrite)));
         }
         self.admits_bucket(bucket)?;
-        self.admits_key(key.unwrap_or_default())
+        self.admits_object(key.unwrap_or_default())
     }
 
     /// Whether it covers every key of the buckets that it covers.
@@ -85,7 +87,7 @@ impl Scope {
     /// Whether it covers what a request's body names.
     pub fn admits_touched(&self, touched: &dyn KeysInBody) -> Result<(), S3Error> {
         match touched.keys_in_body() {
-            Some(keys) => keys.iter().try_for_each(|key| self.admits_key(key)),
+            Some(keys) => keys.iter().try_for_each(|key| self.admits_object(key)),
             None if self.prefixes.is_empty() => Ok(()),
             None => Err(refusal(UNREADABLE_LIST)),
         }
@@ -99,7 +101,7 @@ impl Scope {
         for source in head.headers_named("x-amz-copy-source") {
             let source = parse_copy_source(source).map_err(|_| refusal(BAD_SOURCE))?;
             self.admits_bucket(&source.bucket)?;
-            self.admits_key(&source.key)?;
+            self.admits_object(&source.key)?;
         }
         // What a rename names depends on the origin.
         match head.header("x-amz-rename-source") {
@@ -114,6 +116,12 @@ impl Scope {
             .ok_or_else(|| refusal("The scope of this access key does not cover this bucket."))
     }
 
+    fn admits_object(&self, key: &str) -> Result<(), S3Error> {
+        let is_named = self.objects.iter().any(|object| object == key) && !climbs(key);
+        if is_named { Ok(()) } else { self.admits_key(key) }
+    }
+
+    /// Whether it covers all keys that start with `key`.
     pub(super) fn admits_key(&self, key: &str) -> Result<(), S3Error> {
         if self.prefixes.is_empty() && self.buckets.is_empty() {
             return Ok(());
@@ -243,6 +251,7 @@ mod tests {
             mode,
             buckets: buckets.iter().map(|text| Glob::new(text)).collect(),
             prefixes: prefixes.iter().map(|&text| text.to_owned()).collect(),
+            objects: Vec::new(),
         }
     }
 

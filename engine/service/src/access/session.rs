@@ -195,11 +195,7 @@ impl SessionKey {
             signer: Signer::Node,
             is_known_to_origin: false,
             // No bucket has an empty name, so code that looks only at this scope allows nothing.
-            scope: Scope {
-                mode: Mode::ReadOnly,
-                buckets: vec![Glob::new("")],
-                prefixes: Vec::new(),
-            },
+            scope: Scope { mode: Mode::ReadOnly, buckets: vec![Glob::new("")], ..Scope::default() },
             limits: Arc::default(),
             is_system_admin: false,
             protected: roster.system.below(&session.grants),
@@ -222,7 +218,7 @@ impl SessionKey {
         let places = prefix.iter().chain(&further_prefixes);
         let (buckets, prefixes) =
             places.map(|(bucket, key)| (Glob::new(bucket), key.to_string())).unzip();
-        let mut scope = Scope { mode: Mode::ReadWrite, buckets, prefixes };
+        let mut scope = Scope { mode: Mode::ReadWrite, buckets, prefixes, objects: Vec::new() };
         if scope.prefixes.iter().any(String::is_empty) {
             scope.prefixes.clear();
         }

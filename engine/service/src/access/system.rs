@@ -257,7 +257,7 @@ mod tests {
             rest in r"(/|\\|\./|\.\./|x/|ices|devices){0,4}",
         ) {
             let key = format!("{prefix}{rest}");
-            let scope = Scope { mode: Mode::Admin, buckets: vec![Glob::new("lake")], prefixes: vec![prefix] };
+            let scope = Scope { mode: Mode::Admin, buckets: vec![Glob::new("lake")], prefixes: vec![prefix], objects: Vec::new() };
             if scope.admits_key(&key).is_ok() && folders().contain("lake", &key) {
                 prop_assert!(folders().within_reach_of(&scope).contain("lake", &key));
             }

@@ -3,8 +3,12 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use http::HeaderMap;
 use nilas_net::operation::Operation;
-use nilas_origin::{AnswerBody, OriginAnswer, OriginError, OriginResult, RequestBody};
+use nilas_net::{percent, query};
+use nilas_origin::{
+    AnswerBody, OriginAnswer, OriginError, OriginRequest, OriginResult, RequestBody,
+};
 use nilas_service::access::lists;
 
 use super::{LISTING_BYTES, bucket_list, forward, object_list};
@@ -19,6 +23,17 @@ const LIST_BYTES_MAX: usize = 4 << 20;
 const STEP_BYTES: usize = 256 << 10;
 /// The original list and the filtered one are in memory together.
 const COPIES: u64 = 2;
+/// The hidden folders that one request may pass over.
+const SKIPS_MAX: usize = 16;
+/// The parameters that say where a listing starts.
+const POSITIONS: [&str; 6] = [
+    "continuation-token",
+    "start-after",
+    "marker",
+    "key-marker",
+    "version-id-marker",
+    "upload-id-marker",
+];
 
 /// The memory of a request, which grows with its list.
 pub(super) struct ListRoom {
@@ -64,43 +79,116 @@ pub(super) fn hides_objects(request: &Request<'_>) -> bool {
         && request.target.bucket.is_some_and(|it| protected.may_be_listed(it, request.head))
 }
 
-/// Filters the response if it is such a listing, or a list of buckets. The caller must hold `room` until the response has been sent.
+/// Filters the response if it is such a listing, or a list of buckets. The caller must hold `room` until the response has
+/// been sent.
 pub(super) async fn shorten(
     shard: &Rc<Shard>,
     request: &Request<'_>,
-    mut answer: OriginAnswer,
+    answer: OriginAnswer,
     room: &mut ListRoom,
 ) -> OriginResult {
-    let (scope, protected) = (&request.sender.grant.scope, &request.sender.grant.protected);
+    let scope = &request.sender.grant.scope;
     let shows_all = scope.covers_every_bucket() && shard.settings.allows_every_bucket();
     let hides_buckets = request.classified.operation == Operation::ListBuckets && !shows_all;
     if !hides_buckets && !hides_objects(request) {
         return Ok(answer);
     }
-    let (mut headers, list) = loop {
-        if answer.status != 200 {
-            return Ok(answer);
+    let (headers, list) = match receive(shard, (request, None), answer, room).await? {
+        Received::Page(headers, list) => (headers, list),
+        Received::Other(answer) => return Ok(answer),
+    };
+    let is_shown =
+        |bucket: &str| scope.covers_bucket(bucket) && shard.settings.allows_bucket(bucket);
+    let (mut headers, shown) = match request.target.bucket {
+        Some(bucket) => {
+            Box::pin(shown_objects(shard, request, bucket, (headers, list), room)).await?
         }
+        None => (headers, bucket_list::without(&list, is_shown).ok_or_else(unparsed)?),
+    };
+    headers.insert(http::header::CONTENT_LENGTH, shown.len().into());
+    let length = Some(shown.len() as u64);
+    Ok(OriginAnswer { status: 200, headers, body: AnswerBody::whole(Bytes::from(shown)), length })
+}
+
+/// Filters a page of objects, and replaces it by a later one if nothing is left. Arrow and Trino list a single key to
+/// learn whether a folder exists, and take an empty page for its absence.
+async fn shown_objects(
+    shard: &Rc<Shard>,
+    request: &Request<'_>,
+    bucket: &str,
+    (mut headers, mut list): (HeaderMap, Vec<u8>),
+    room: &mut ListRoom,
+) -> Result<(HeaderMap, Vec<u8>), OriginError> {
+    let is_hidden = |key: &str| request.sender.grant.protected.contain(bucket, key);
+    let mut skips_left = if request.sender.grant.signer.keeps_proof() { 0 } else { SKIPS_MAX };
+    loop {
+        let shown = object_list::without(&list, is_hidden).ok_or_else(unparsed)?;
+        let may_skip = skips_left > 0 && shown.len() != list.len();
+        let Some(key) = may_skip.then(|| object_list::end_of_hidden(&list, is_hidden)).flatten()
+        else {
+            return Ok((headers, shown));
+        };
+        drop(list);
+        let answer = shard.origin.ask(page_request(request, Some(&key))).await?;
+        match receive(shard, (request, Some(&key)), answer, room).await? {
+            Received::Page(next_headers, next) if object_list::follows(&next, &key) => {
+                (headers, list, skips_left) = (next_headers, next, skips_left - 1);
+            }
+            Received::Other(answer) if answer.status >= 500 && answer.status != 501 => {
+                return Err(OriginError::broken(format!("it responded with {}", answer.status)));
+            }
+            // Not every origin can start a listing after a key. The empty page still leads to the next.
+            _ => return Ok((headers, shown)),
+        }
+    }
+}
+
+/// The client's request, or the same for the page after a key.
+fn page_request(request: &Request<'_>, after: Option<&str>) -> OriginRequest {
+    let mut page = forward::origin_request(request, RequestBody::Empty);
+    let Some(key) = after else { return page };
+    let name = match request.classified.operation {
+        Operation::ListObjectsV2 => "start-after",
+        Operation::ListObjects => "marker",
+        _ => "key-marker",
+    };
+    let mut marker = format!("{name}=").into_bytes();
+    percent::encode_query(key.as_bytes(), &mut marker);
+    let marker = String::from_utf8(marker).expect("an encoded query is ASCII");
+    let is_position = |pair: &str| POSITIONS.iter().any(|name| query::find(pair, name).is_some());
+    let others = page.query_raw.split('&').filter(|pair| !pair.is_empty() && !is_position(pair));
+    page.query_raw = others.chain([marker.as_str()]).collect::<Vec<_>>().join("&");
+    page
+}
+
+fn unparsed() -> OriginError {
+    OriginError::broken("its list cannot be parsed")
+}
+
+enum Received {
+    Page(HeaderMap, Vec<u8>),
+    /// A response with another status than 200.
+    Other(OriginAnswer),
+}
+
+/// Reads the response to a [`page_request`].
+async fn receive(
+    shard: &Rc<Shard>,
+    (request, after): (&Request<'_>, Option<&str>),
+    mut answer: OriginAnswer,
+    room: &mut ListRoom,
+) -> Result<Received, OriginError> {
+    while answer.status == 200 {
         let OriginAnswer { headers, body, .. } = answer;
         if let Some(list) = read(shard, body, room).await? {
-            break (headers, list);
+            return Ok(Received::Page(headers, list));
         }
         // The response is dropped before the wait, because the holders of the memory may need its place at the
         // origin. The second response always fits.
         room.wait_for_longest(shard).await?;
-        let again = forward::origin_request(request, RequestBody::Empty);
-        answer = Box::pin(shard.origin.ask(again)).await?;
-    };
-    let is_shown =
-        |bucket: &str| scope.covers_bucket(bucket) && shard.settings.allows_bucket(bucket);
-    let shown = match request.target.bucket {
-        Some(bucket) => object_list::without(&list, |key| protected.contain(bucket, key)),
-        None => bucket_list::without(&list, is_shown),
-    };
-    let shown = shown.ok_or_else(|| OriginError::broken("its list cannot be parsed"))?;
-    headers.insert(http::header::CONTENT_LENGTH, shown.len().into());
-    let length = Some(shown.len() as u64);
-    Ok(OriginAnswer { status: 200, headers, body: AnswerBody::whole(Bytes::from(shown)), length })
+        answer = Box::pin(shard.origin.ask(page_request(request, after))).await?;
+    }
+    Ok(Received::Other(answer))
 }
 
 /// The whole list, or `None` if there is no memory for it now.

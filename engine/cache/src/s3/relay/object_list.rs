@@ -31,8 +31,7 @@ pub(super) fn without(list: &[u8], is_hidden: impl Fn(&str) -> bool) -> Option<V
     let mut edits: Vec<(Range<usize>, Vec<u8>)> = Vec::new();
     let mut hidden_last_key = None;
     for entry in children.iter().filter(|child| ENTRIES.contains(&child.name.as_slice())) {
-        let fields = elements(entry.content)?;
-        let key = fields.iter().find(|it| it.name == b"Key" || it.name == b"Prefix")?.content;
+        let key = key_of(entry)?;
         let name = text(key);
         // The name may be URL-encoded.
         hidden_last_key = (is_hidden(&name) || query::decode(&name).is_ok_and(|it| is_hidden(&it)))
@@ -63,6 +62,42 @@ pub(super) fn without(list: &[u8], is_hidden: impl Fn(&str) -> bool) -> Option<V
     }
     shown.extend_from_slice(&list[copied..]);
     Some(shown)
+}
+
+/// If a page is not the last and has only hidden entries, a key after which the listing can go on. It skips the rest of
+/// the hidden folder in which the page ends.
+pub(super) fn end_of_hidden(list: &[u8], is_hidden: impl Fn(&str) -> bool) -> Option<String> {
+    let (names, is_truncated) = names(list)?;
+    let last = names.last().filter(|_| is_truncated && names.iter().all(|it| is_hidden(it)))?;
+    let mut folders = last.match_indices('/').map(|(slash, _)| &last[..=slash]);
+    let folder = folders.find(|it| is_hidden(it));
+    Some(folder.map_or_else(|| last.clone(), |folder| format!("{folder}{}", char::MAX)))
+}
+
+/// Whether the origin has heeded a request to list only what follows `key`.
+pub(super) fn follows(list: &[u8], key: &str) -> bool {
+    names(list).is_some_and(|(names, _)| names.iter().all(|name| name.as_str() > key))
+}
+
+/// The decoded and sorted names of a page's entries, and whether another page follows.
+fn names(list: &[u8]) -> Option<(Vec<String>, bool)> {
+    let children = elements(elements(list)?.first()?.content)?;
+    let has = |name: &[u8], value: &[u8]| {
+        children.iter().any(|child| child.name == name && child.content.trim_ascii() == value)
+    };
+    let is_encoded = has(b"EncodingType", b"url");
+    let mut names = Vec::new();
+    for entry in children.iter().filter(|child| ENTRIES.contains(&child.name.as_slice())) {
+        let name = text(key_of(entry)?);
+        names.push(if is_encoded { query::decode(&name).ok()?.into_owned() } else { name });
+    }
+    names.sort();
+    Some((names, has(b"IsTruncated", b"true")))
+}
+
+fn key_of<'a>(entry: &Element<'a>) -> Option<&'a [u8]> {
+    let fields = elements(entry.content)?;
+    Some(fields.iter().find(|it| it.name == b"Key" || it.name == b"Prefix")?.content)
 }
 
 /// The outermost elements of a document, or of an element's content.
@@ -136,6 +171,25 @@ mod tests {
         assert_eq!(shown(&format!("{more}<NextMarker/>{last}")), expected);
         let token = format!("{more}<NextContinuationToken>t</NextContinuationToken>");
         assert_eq!(shown(&format!("{token}{last}")), Some(token));
+    }
+
+    #[test]
+    fn a_page_of_only_hidden_entries_is_continued_after_their_folder() {
+        let page = |head: &str, keys: &[&str]| {
+            let entries = keys.iter().map(|key| format!("<Contents><Key>{key}</Key></Contents>"));
+            format!("<R>{head}{}</R>", entries.collect::<Vec<_>>().concat()).into_bytes()
+        };
+        let end =
+            |list: Vec<u8>| end_of_hidden(&list, |key| key.starts_with("a/s") && key != "a/sun");
+        let more = "<IsTruncated>true</IsTruncated>";
+        let encoded = format!("{more}<EncodingType>url</EncodingType>");
+        assert_eq!(end(page(more, &["a/s/b/c"])).as_deref(), Some("a/s/\u{10ffff}"));
+        assert_eq!(end(page(&encoded, &["a/s+%26/b"])).as_deref(), Some("a/s &/\u{10ffff}"));
+        assert_eq!(end(page(more, &["a/s.json"])).as_deref(), Some("a/s.json"));
+        for list in [page(more, &["a/s/b", "a/sun"]), page("", &["a/s/b"]), page(more, &[])] {
+            assert_eq!(end(list), None);
+        }
+        assert!(follows(&page("", &["b", "c"]), "a") && !follows(&page("", &["a", "c"]), "a"));
     }
 
     #[test]
