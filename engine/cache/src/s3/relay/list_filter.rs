@@ -1,4 +1,5 @@
 //! Reads a list of buckets or objects into memory if the client may not see all of it, and responds with the rest.
+//! `bucket_list` and `object_list` edit the documents. A page of objects that would be empty is replaced by a later one.
 
 use std::rc::Rc;
 
