@@ -396,7 +396,7 @@ def test_a_replaced_file_stays_warm_until_its_snapshot_is_old_or_expired_and_is_
     old = lake.commit(lake.file(4 * MIB))
     snapshot = lake.table.current
     lake.start(cache__data_bytes="32MiB")
-    scan(lake, origin, 16)
+    scan(lake, origin, 32)
     lake.read(old, times=5)
     if fate == "rolled back":
         lake.table.properties["history.expire.max-snapshot-age-ms"] = "2000"
@@ -409,7 +409,8 @@ def test_a_replaced_file_stays_warm_until_its_snapshot_is_old_or_expired_and_is_
     if fate == "expired":
         lake.table.expire(snapshot)
         lake.tell()
-    scan(lake, origin, 40)
+    # A replaced file starts again as unread, so it outlasts only what was read before the commit.
+    scan(lake, origin, 40 if fate == "rolled back" else 12)
     assert (lake.read(old) == 0) == (fate in ("kept", "rolled back"))
 
 
