@@ -161,7 +161,9 @@ def test_metadata_is_acknowledged_only_by_the_origin_which_also_checks_its_condi
 def test_an_upload_continues_at_the_origin_after_its_parts_were_listed(file, cluster, s3, direct):
     upload = Upload(s3, file).add(LARGE)
     listed = s3[1].list_parts(**upload.name)
-    assert (listed["UploadId"], [part["Size"] for part in listed["Parts"]]) == (upload.id, [len(LARGE)])
+    # The nodes may send a part twice, and unlike S3, SeaweedFS then lists both.
+    parts = {(part["PartNumber"], part["Size"]) for part in listed["Parts"]}
+    assert (listed["UploadId"], parts) == (upload.id, {(1, len(LARGE))})
     upload.add(b"end").complete()
     assert cluster.at_origin(upload.key) == LARGE + b"end"
     wait_until(lambda: not has_leftovers(cluster, direct, upload), cluster.describe)
