@@ -209,7 +209,7 @@ fn welcome(config: &Config, node: &Node, admin_address: std::net::SocketAddr) ->
     let shards = nilas_base::counted(config.server.shard_count.into(), "shard");
     let mut text = format!(
         "Nilas {} serves S3 on {}\n  {} on {}, origin: {}\n  admin: {scheme}://{admin_address} \
-         (/readyz, /metrics, /admin/stats)\n",
+         (/readyz, /metrics)\n",
         env!("CARGO_PKG_VERSION"),
         url,
         shards,
