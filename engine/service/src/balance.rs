@@ -14,6 +14,10 @@ const LOSS_BYTES_MIN: u64 = 16 * MIB;
 const READS_MIN: u64 = 100;
 /// A first read with open-ended ranges may fetch four times what it takes.
 const OVERFETCH_FACTOR: u64 = 5;
+/// Clients are expected to cause one more origin request for so many bytes.
+const PART_BYTES: u64 = 8 * MIB;
+/// Fewer lost requests in an hour are not worth a warning.
+const LOSS_REQUESTS_MIN: u64 = 1000;
 
 /// The reads of one table in some period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,7 +100,8 @@ pub struct TableBalance {
 pub enum Loss {
     /// In this hour and the last, clients' reads saved almost no requests, and fetched many times what they took.
     Overfetch(Reads),
-    /// In each of the last [`HOURS`] hours, the node fetched half as much again as clients took, warming included.
+    /// In each of the last [`HOURS`] hours, the node fetched half as much again as clients took, or sent half as many
+    /// requests again as their reads needed. That includes warming.
     Lasting(Reads),
 }
 
@@ -125,7 +130,9 @@ impl TableBalance {
         }
         let complete = &self.hours[1..];
         let loses = |hour: &Reads| {
+            let needed_requests = hour.served_requests + hour.served_bytes / PART_BYTES;
             hour.origin_bytes.saturating_sub(LOSS_BYTES_MIN) / 3 * 2 > hour.served_bytes
+                || hour.origin_requests.saturating_sub(LOSS_REQUESTS_MIN) / 3 * 2 > needed_requests
         };
         let sum = complete.iter().copied().fold(Reads::default(), Reads::plus);
         complete.iter().all(loses).then_some(Loss::Lasting(sum))
@@ -154,6 +161,7 @@ mod tests {
             ("a few lookups", table(0..1, [20, 0, 20, 40, 0])),
             ("a small loss", table(0..7, [100, 0, 100, 7, 0])),
             ("scans that never repeat", table(0..7, [900, 1000, 900, 1300, 0])),
+            ("downloads in parts", table(0..7, [900, 900_000, 120_000, 900_000, 0])),
             ("a loss that has ended", table(2..7, [900, 24, 900, 700, 0])),
         ] {
             assert_eq!(table.loss(), None, "{what}");
@@ -164,7 +172,8 @@ mod tests {
     fn a_large_loss_shows_at_once_and_a_smaller_one_when_it_lasts() {
         let lookups = table(1..2, [500, 0, 500, 31, 0]);
         assert_eq!(lookups.loss(), Some(Loss::Overfetch(lookups.hours[1])));
-        for counts in [[900, 1000, 900, 2000, 0], [0, 0, 50, 100, 100]] {
+        for counts in [[900, 1000, 900, 2000, 0], [0, 0, 50, 100, 100], [900, 1000, 3000, 1000, 0]]
+        {
             assert!(matches!(table(1..7, counts).loss(), Some(Loss::Lasting(_))), "{counts:?}");
         }
     }

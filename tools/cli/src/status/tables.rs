@@ -169,11 +169,12 @@ fn finding(balance: &TableBalance, loss: Loss) -> Finding {
     };
     Finding {
         cause: format!(
-            "The cache loses on {}: in {period}, clients took {} in {}, and the origin sent {}.",
+            "The cache loses on {}: in {period}, clients took {} in {}, and the origin sent {} in {}.",
             name(balance),
             size_text(reads.served_bytes),
             counted(reads.served_requests, "request"),
-            size_text(reads.origin_bytes)
+            size_text(reads.origin_bytes),
+            counted(reads.origin_requests, "request")
         ),
         consequence: "The table costs more than without the cache, and displaces other data."
             .to_owned(),
