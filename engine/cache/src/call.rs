@@ -39,10 +39,16 @@ pub enum Call {
     Open(OpenCall),
     /// To a block's owner: reads bytes of the block.
     Read(ReadCall),
-    /// To a block's owner: starts to fetch bytes that will be read soon. An empty range cancels that for the block.
+    /// To a block's owner: starts to fetch bytes that will be read soon. They may have an overhang, as a read's. An
+    /// empty range cancels that for the block.
     Prepare(BlockWant),
     /// To a block's owner: fills the block from an origin response that is already in flight.
     Adopt(AdoptCall),
+    /// To a block's owner: offers to fetch its bytes with a request that has not been sent yet. Unless a client waits for
+    /// that request, the call names the fill that sends it.
+    Offer(AdoptCall, Option<BlockWant>),
+    /// To a block's owner: a read waits for the request of this fill.
+    Promote(BlockWant),
     /// To the home: requests a permit for the calling shard to serve the mapping by itself.
     Replicate(ReplicateCall),
     /// To a block's owner: bytes for a copy, if they are in memory.
@@ -172,6 +178,8 @@ impl Call {
             Call::Empty
             | Call::Prepare(_)
             | Call::Adopt(_)
+            | Call::Offer(..)
+            | Call::Promote(_)
             | Call::Replicate(_)
             | Call::Copy(_)
             | Call::Written(_)
@@ -451,18 +459,15 @@ pub struct RelieveCall {
     pub longest: Duration,
 }
 
-/// See [`Call::Adopt`].
+/// See [`Call::Adopt`] and [`Call::Offer`].
 #[derive(Debug)]
 pub struct AdoptCall {
     /// The bytes that will come: whole pages of the block, or up to the object's end.
     pub want: BlockWant,
     /// Delivers the body when the earlier pieces have been read; taken if the bytes are wanted.
     pub turn: Option<oneshot::Receiver<BodyAt>>,
-    /// Passes the body on to the next piece. `None` if the request has not been sent yet, and the owner may choose how
-    /// many bytes to request.
+    /// Passes the body on to the next piece; taken with `turn`.
     pub next: Option<oneshot::Sender<BodyAt>>,
-    /// The source of the bytes.
-    pub source: FillSource,
 }
 
 /// A response body that is passed from owner to owner.
@@ -472,6 +477,7 @@ pub struct BodyAt {
     pub body: AnswerBody,
     /// The offset of its next byte in the object.
     pub offset: u64,
+    pub source: FillSource,
 }
 
 /// The body of a write that the origin has confirmed, and the ETag of the new version.

@@ -22,11 +22,20 @@ pub(crate) fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
             fill::serve_read(shard, delivered);
         }
         Call::Prepare(want) => {
-            fill::begin_ahead(shard, want);
+            fill::ahead::serve_prepare(shard, want);
             *delivered = Call::Empty;
             delivered.reply();
         }
         Call::Adopt(_) => fill::serve_adopt(shard, delivered),
+        Call::Offer(offer, leader) => {
+            fill::span::serve_offer(shard, offer, leader.take());
+            delivered.reply();
+        }
+        Call::Promote(want) => {
+            fill::schedule::promote(shard, want);
+            *delivered = Call::Empty;
+            delivered.reply();
+        }
         Call::Replicate(call) => {
             call.permit = open::permit(shard, ObjectName::as_ref(&call.name), &call.signer);
             delivered.reply();

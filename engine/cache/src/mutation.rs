@@ -24,6 +24,8 @@ pub enum Mutation {
     PurgeMissesFills,
     /// The missing bytes of a version are requested without `If-Match`, and trusted.
     ResumeUnmatched,
+    /// The later parts of a read are used whichever version they name.
+    PartsUnmatched,
     /// The body of a write is attributed to whichever version the origin reports next.
     WrittenUnmatched,
     /// The start of a write is made durable after the origin has responded, not before the write is relayed.
@@ -54,7 +56,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// The bugs that affect a single node.
-    pub const ALL: [Mutation; 14] = [
+    pub const ALL: [Mutation; 15] = [
         Mutation::MappingFieldByField,
         Mutation::NoBumpBeforeRelay,
         Mutation::NoBumpAfterRelay,
@@ -63,6 +65,7 @@ impl Mutation {
         Mutation::LeaseFreedAtSubmit,
         Mutation::PurgeMissesFills,
         Mutation::ResumeUnmatched,
+        Mutation::PartsUnmatched,
         Mutation::WrittenUnmatched,
         Mutation::TombstoneAfterRelay,
         Mutation::ListingHoldsCalls,
@@ -91,6 +94,7 @@ impl Mutation {
             Mutation::LeaseFreedAtSubmit => "lease-freed-at-submit",
             Mutation::PurgeMissesFills => "purge-misses-fills",
             Mutation::ResumeUnmatched => "resume-unmatched",
+            Mutation::PartsUnmatched => "parts-unmatched",
             Mutation::WrittenUnmatched => "written-unmatched",
             Mutation::TombstoneAfterRelay => "tombstone-after-relay",
             Mutation::ListingHoldsCalls => "listing-holds-calls",
@@ -126,6 +130,8 @@ impl Mutation {
 pub enum ReadAheadMutation {
     /// An open-ended response is read ahead as if its client wanted all of it.
     IgnoresClient,
+    /// A read is divided into parts of one sector.
+    RequestForEachSector,
 }
 
 impl ReadAheadMutation {

@@ -91,7 +91,7 @@ impl Inner {
 
     fn begin_fills(&self, mapping: Arc<Mapping>, range: ByteRange) {
         if range.end <= mapping.length {
-            fill::prepare_all(&self.shard, &mapping, &Signer::Node, range);
+            fill::ahead::prepare_all(&self.shard, &mapping, &Signer::Node, range, range.len());
             self.mapping.replace(Some(mapping));
         }
     }

@@ -4,7 +4,7 @@
 
 use nilas_base::{ByteRange, HashMap, Monotonic, ShardId};
 use nilas_cache::reading::{
-    Arrival, BLOCKS_AHEAD_MAX, Digest16, Era, Geometry, HomeHash, NameRef, SequentialReads,
+    Arrival, BLOCKS_AHEAD_MAX, Digest16, Era, Geometry, HomeHash, NameRef, Parts, SequentialReads,
     block_id, first_question, has_room_ahead, read_kind,
 };
 use nilas_shards::Doorbell;
@@ -69,7 +69,7 @@ pub struct Player<'a> {
     /// Fills that the origin has not answered, in the order in which it was asked.
     filling: Vec<(ShardId, FillPermit)>,
     /// What other shards are told to begin, and do not know yet.
-    told: Vec<Want>,
+    told: Vec<(Want, ByteRange)>,
     /// What the read under way wants of its object.
     wanted: ByteRange,
     reads: u64,
@@ -192,10 +192,9 @@ impl<'a> Player<'a> {
         let arrival = Arrival { at: Monotonic(self.reads * APART_NS), is_missing };
         let followed = &mut self.followed[usize::from(home.0)];
         let ahead = followed.note(object.version, self.wanted, object.length, arrival);
-        let Some(mut slice) = ahead else { return };
-        while let Some(want) = self.want(object, slice) {
-            slice.start += want.range.len();
-            self.prepare(want, home);
+        let Some(slice) = ahead else { return };
+        for part in self.parts(slice, self.wanted.len()) {
+            self.prepare(object, part, home);
         }
         self.tell();
     }
@@ -203,18 +202,13 @@ impl<'a> Player<'a> {
     /// What the shard does that serves the connection: piece by piece, the next one looked up while one is sent.
     fn stream(&mut self, object: Object, first: Leases) {
         let mut rest = self.wanted;
-        let mut ahead = 0;
+        let mut ahead_end = rest.start;
         rest.start += bytes_of(&first);
         let mut sending = first;
         while !rest.is_empty() {
             let want = self.want(object, rest).expect("the rest is not empty");
-            ahead = ahead.max(want.index + 1);
-            let beyond = ByteRange::new(rest.start + want.range.len(), rest.end);
-            let may_share = ahead == want.index + 1 && rest.len() <= self.shape.block_bytes;
-            let second = self.want(object, beyond).filter(|_| may_share);
-            ahead += u32::from(second.is_some());
-            self.begin_ahead_of(object, rest, &mut ahead);
-            let piece = self.piece(&want, second, &mut sending);
+            let overhang = self.begin_ahead_of(&want, rest, &mut ahead_end);
+            let piece = self.piece(&want, overhang, &mut sending);
             // Of a block for which there is no memory nothing more is read.
             rest.start += if piece.is_empty() { want.range.len() } else { bytes_of(&piece) };
             if !sending.is_empty() {
@@ -224,34 +218,42 @@ impl<'a> Player<'a> {
         }
     }
 
-    fn begin_ahead_of(&mut self, object: Object, rest: ByteRange, ahead: &mut u32) {
-        let reading = self.geometry.block_index(rest.start);
-        let last = self.geometry.block_index(rest.end - 1);
-        let until = last.min(reading.saturating_add(BLOCKS_AHEAD_MAX));
-        while *ahead <= until {
-            let block = self.geometry.block_range(*ahead, object.length);
-            let wanted = block.intersection(rest);
-            if let Some(want) = wanted.and_then(|wanted| self.want(object, wanted)) {
-                self.prepare(want, self.shape.door);
-            }
-            *ahead += 1;
-        }
+    fn parts(&self, range: ByteRange, read_bytes: u64) -> Parts {
+        Parts::new(range, read_bytes, self.shape.block_bytes, self.shape.sector_bytes)
     }
 
-    /// Begins the end of one block and the start of the next with one request, if both are missing.
-    fn begin_across(&mut self, first: &Want, second: Want) {
-        let run = self.missing(first).filter(|run| run.end == self.shape.block_bytes);
-        if run.is_none() || !self.begin_missing(first) {
-            return self.prepare(second, self.owner(first));
+    /// Announces the parts that have entered the window. Returns the bytes that may share a request with `want`.
+    fn begin_ahead_of(&mut self, want: &Want, rest: ByteRange, ahead_end: &mut u64) -> ByteRange {
+        let read_bytes = if *ahead_end == self.wanted.start { rest.len() } else { u64::MAX };
+        let range = ByteRange::new(rest.start.max(*ahead_end), rest.end);
+        let limit =
+            (u64::from(want.index) + 1 + u64::from(BLOCKS_AHEAD_MAX)) * self.shape.block_bytes;
+        let mut parts = self.parts(range, read_bytes).up_to(limit);
+        *ahead_end = parts.rest().end;
+        let first = if range.start == rest.start { parts.next() } else { None };
+        parts.for_each(|part| self.prepare(want.object, part, self.shape.door));
+        let border = rest.start + want.range.len();
+        ByteRange::new(border, first.map_or(border, |first| first.end.max(border)))
+    }
+
+    /// Begins the end of a block and the blocks that follow it with one request, for as long as all are missing.
+    fn begin_across(&mut self, first: &Want, mut beyond: ByteRange, may_lead: bool) {
+        let reaches_border = |run: ByteRange, block_bytes| run.end == block_bytes;
+        let run = self.missing(first).filter(|run| reaches_border(*run, self.shape.block_bytes));
+        let mut is_shared = may_lead && run.is_some() && self.begin_missing(first);
+        while is_shared && let Some(next) = self.want(first.object, beyond) {
+            beyond.start += next.range.len();
+            let has_room = self.has_room(&next);
+            let run = self.missing(&next).filter(|run| run.start == 0 && has_room);
+            is_shared = run.is_some_and(|range| self.begin_missing(&Want { range, ..next }));
+            self.begin_ahead(&next);
+            if is_shared {
+                self.tally.origin_requests -= 1;
+                self.store(&next).expect_read(next.id(), 0);
+            }
+            is_shared &= run.is_some_and(|run| reaches_border(run, self.shape.block_bytes));
         }
-        let has_room = has_room_ahead(&self.store(&second).usage(), second.range.len());
-        let run = self.missing(&second).filter(|run| run.start == 0 && has_room);
-        let is_shared = run.is_some_and(|range| self.begin_missing(&Want { range, ..second }));
-        self.begin_ahead(&second);
-        if is_shared {
-            self.tally.origin_requests -= 1;
-            self.look(&second);
-        }
+        self.prepare(first.object, beyond, self.owner(first));
     }
 
     fn missing(&mut self, want: &Want) -> Option<ByteRange> {
@@ -259,11 +261,11 @@ impl<'a> Player<'a> {
         self.store(want).missing(want.id(), want.range, block.len())
     }
 
-    /// One piece, which lies in one block and may share a request with `second`. What is being sent is leased meanwhile.
-    fn piece(&mut self, want: &Want, second: Option<Want>, sending: &mut Leases) -> Leases {
+    /// One piece, which lies in one block and may share a request with `overhang`. What is being sent is leased meanwhile.
+    fn piece(&mut self, want: &Want, overhang: ByteRange, sending: &mut Leases) -> Leases {
         let local = (self.owner(want) == self.shape.door).then(|| self.look(want));
-        if let Some(second) = second {
-            self.begin_across(want, second);
+        if !overhang.is_empty() {
+            self.begin_across(want, overhang, true);
         }
         if let Some(Read::Hit(leases)) = local {
             self.tell();
@@ -315,28 +317,43 @@ impl<'a> Player<'a> {
         }
     }
 
-    /// Has a block's owner begin ahead of its reader: at once where that is who asks.
-    fn prepare(&mut self, want: Want, asking: ShardId) {
+    /// Announces a part to the owner of its first block: at once where that is who asks.
+    fn prepare(&mut self, object: Object, part: ByteRange, asking: ShardId) {
+        let Some(want) = self.want(object, part) else { return };
+        let overhang = ByteRange::new(part.start + want.range.len(), part.end);
         if self.owner(&want) == asking {
-            self.begin_ahead(&want);
+            self.begin_part(&want, overhang);
         } else {
-            self.told.push(want);
+            self.told.push((want, overhang));
         }
     }
 
     /// What other shards were told arrives.
     fn tell(&mut self) {
-        for want in std::mem::take(&mut self.told) {
-            self.begin_ahead(&want);
+        while !self.told.is_empty() {
+            for (want, overhang) in std::mem::take(&mut self.told) {
+                self.begin_part(&want, overhang);
+            }
         }
     }
 
+    fn begin_part(&mut self, want: &Want, overhang: ByteRange) {
+        if !overhang.is_empty() {
+            let has_room = self.has_room(want);
+            self.begin_across(want, overhang, has_room);
+        }
+        self.begin_ahead(want);
+    }
+
     fn begin_ahead(&mut self, want: &Want) {
-        let usage = self.store(want).usage();
-        if has_room_ahead(&usage, want.range.len()) {
+        if self.has_room(want) {
             self.begin_missing(want);
         }
         self.store(want).await_read(want.id());
+    }
+
+    fn has_room(&mut self, want: &Want) -> bool {
+        has_room_ahead(&self.store(want).usage(), want.range.len())
     }
 
     /// The origin answers, in the order in which it was asked.

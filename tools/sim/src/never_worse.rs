@@ -46,6 +46,8 @@ const ZERO_COPY_ONE_IN: u64 = 3;
 pub enum Fault {
     /// See [`ReadAheadMutation::IgnoresClient`].
     ReadAheadIgnoresClient,
+    /// See [`ReadAheadMutation::RequestForEachSector`].
+    RequestForEachSector,
     /// See [`SchedulerMutation::ThrottlingByBucket`].
     ThrottlingByBucket,
     /// See [`free_leases_before_release`].
@@ -56,6 +58,7 @@ impl Fault {
     /// All, with their names on a command line.
     pub const ALL: &[(Fault, &str)] = &[
         (Fault::ReadAheadIgnoresClient, "read-ahead-ignores-client"),
+        (Fault::RequestForEachSector, "request-for-each-sector"),
         (Fault::ThrottlingByBucket, "throttling-by-bucket"),
         (Fault::LeaseFreedBeforeRelease, "lease-freed-before-release"),
     ];
@@ -67,6 +70,9 @@ impl Fault {
         let (read_ahead, scheduler) = match fault {
             None | Some(Fault::LeaseFreedBeforeRelease) => (None, None),
             Some(Fault::ReadAheadIgnoresClient) => (Some(ReadAheadMutation::IgnoresClient), None),
+            Some(Fault::RequestForEachSector) => {
+                (Some(ReadAheadMutation::RequestForEachSector), None)
+            }
             Some(Fault::ThrottlingByBucket) => (None, Some(SchedulerMutation::ThrottlingByBucket)),
         };
         ReadAheadMutation::plant(read_ahead);
@@ -166,6 +172,7 @@ fn play(seed: u64, devices: DeviceShare, keeps_journal: bool, coverage: &mut Cov
     [&scene.reactor, &outside].into_iter().for_each(Reactor::close);
     let mut judge = scene.judge.borrow_mut();
     judge.check_fetched_bytes();
+    judge.check_origin_requests();
     *coverage = judge.coverage;
     Outcome {
         seed,

@@ -12,7 +12,7 @@ use nilas_sim::never_worse::{self, Fault};
 use nilas_sim::scenario::DeviceShare;
 
 /// A mistake, the first seed that showed it, and words of what is seen.
-const KNOWN: [(Mutation, u64, &str); 13] = [
+const KNOWN: [(Mutation, u64, &str); 14] = [
     (Mutation::MappingFieldByField, 96, "is not"),
     (Mutation::NoBumpBeforeRelay, 4, "arrived at"),
     (Mutation::NoBumpAfterRelay, 25, "was acknowledged before"),
@@ -21,6 +21,7 @@ const KNOWN: [(Mutation, u64, &str); 13] = [
     (Mutation::LeaseFreedAtSubmit, 37, "is not of version"),
     (Mutation::PurgeMissesFills, 25, "purged"),
     (Mutation::ResumeUnmatched, 17, "is not of version"),
+    (Mutation::PartsUnmatched, 1, "is not of version"),
     (Mutation::WrittenUnmatched, 400, "is not of version"),
     (Mutation::ListingHoldsCalls, 255, "hangs"),
     (Mutation::ReplicaOutlivesMapping, 3, "was acknowledged before"),
@@ -81,6 +82,7 @@ fn each_planted_bug_in_a_change_of_shards_is_found() {
 fn each_check_of_never_worse_finds_its_planted_fault() {
     for (fault, first_seed, words) in [
         (Fault::ReadAheadIgnoresClient, 1, "but may fetch"),
+        (Fault::RequestForEachSector, 1, "but may get"),
         (Fault::ThrottlingByBucket, 1, "although the origin serves its prefix"),
         (Fault::LeaseFreedBeforeRelease, 3, "reused while the kernel still sent from it"),
     ] {

@@ -1,8 +1,8 @@
 //! Opens an object on its home shard: resolves the current version, and returns its first bytes if they are cached.
 //!
 //! A fresh mapping is used at once. Otherwise the reader needs an origin request, a [`Flight`]. `ask` sends that
-//! request, which `plan` and `revalidation` build, and in a cluster `peer` tries other nodes first. `spread` distributes the
-//! response body to the block owners, and `install` records the mapping. `table` detects table folders, and `tail`
+//! request, which `plan` and `revalidation` build, and in a cluster `peer` tries other nodes first. `later` sends the
+//! other requests of a long read at the same time. `spread` distributes each response body to the block owners, and `install` records the mapping. `table` detects table folders, and `tail`
 //! tracks which part of a file's end is planning metadata.
 
 mod ahead;
@@ -11,6 +11,7 @@ pub(crate) mod by_table;
 mod findings;
 mod flight;
 mod install;
+mod later;
 mod lookup;
 mod peer;
 mod plan;

@@ -17,10 +17,13 @@
 //! of its own, unless the origin timed out or the version is gone.
 //!
 //! `fetch` sends the requests, `pump` moves a response body into memory, and `adopt` takes bytes from a response that
-//! is already in flight. `span` shares a request between two blocks, and `schedule` tracks the priority of fills.
+//! is already in flight. `parts` divides a read into requests, and `span` shares a request among several blocks. `ahead`
+//! starts fills before their readers arrive, and `schedule` tracks the priority of those.
 
 mod adopt;
+pub mod ahead;
 mod fetch;
+pub(crate) mod parts;
 mod pump;
 pub(crate) mod schedule;
 pub(crate) mod span;
@@ -31,10 +34,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nilas_base::ByteRange;
-use nilas_shards::protection::Protection;
-use nilas_shards::store::{
-    BlockId, FillPermit, Leases, Read, ReadKind, Store, Usage, leased_bytes,
-};
+use nilas_shards::store::{BlockId, FillPermit, Leases, Read, ReadKind, Store, leased_bytes};
 use nilas_shards::{Buffer, Delivered};
 
 pub(crate) use adopt::serve_adopt;
@@ -51,12 +51,9 @@ use crate::shard::Shard;
 use crate::shares::local::share_of;
 use crate::telemetry::heat_sample::OriginUse;
 use crate::telemetry::sizing;
-use schedule::class_of;
+use schedule::{class_of, promote};
+use span::Followers;
 use wait_queue::{Lack, SMALL_ANSWER_BYTES_MAX};
-
-/// Read-ahead starts no fill that would take the bytes in flight above a store's budget divided by this. That is half
-/// of the limit for all fills, so waiting readers still find memory.
-const AHEAD_DIVISOR: u64 = 4;
 
 /// Why a fill stopped early.
 #[derive(Debug)]
@@ -86,6 +83,12 @@ impl FillError {
 impl BlockWant {
     pub fn id(&self) -> BlockId {
         self.mapping.block(self.index)
+    }
+
+    /// As [`block_want`], for the same reader.
+    pub(crate) fn at(&self, shard: &Shard, slice: ByteRange) -> Option<BlockWant> {
+        let want = block_want(shard, &self.mapping, &self.signer, slice)?;
+        Some(BlockWant { is_own: self.is_own, requester: self.requester, ..want })
     }
 
     /// Handles [`Call::Rewind`].
@@ -203,7 +206,7 @@ fn attempt(
             return None;
         }
         Read::Miss => {
-            shard.sources.fills.promote(want);
+            promote(shard, want);
             let others_first =
                 turn == Turn::New && shard.owner.lines.borrow().has(want.class, Lack::Fill);
             let is_short =
@@ -246,7 +249,7 @@ fn refuse<T>(mut delivered: Delivered<Call>, answer: ReadAnswer) -> Option<T> {
 
 /// Starts fills for the rest of the wanted bytes, unless other reads are queued for memory.
 fn begin_rest(shard: &Rc<Shard>, want: &BlockWant) {
-    shard.sources.fills.promote(want);
+    promote(shard, want);
     if !shard.owner.lines.borrow().has(want.class, Lack::Fill) {
         begin_missing(shard, want, class_of(want.is_own));
     }
@@ -283,7 +286,7 @@ fn begin_missing(shard: &Rc<Shard>, want: &BlockWant, class: Class) -> Begun {
         if source != FillSource::Disk {
             prefetch::note_miss(shard, want, run);
         }
-        let ticket = shard.sources.fills.add(want, permit.run(), class);
+        let ticket = shard.sources.fills.add(want, permit.run(), class, None);
         shard.spawn(fill(Rc::clone(shard), want.clone(), permit, source, ticket));
     }
 }
@@ -316,65 +319,6 @@ pub(crate) fn evicting<T>(
     reserved
 }
 
-/// Starts read-ahead for each block of a slice, on the block's owner.
-pub fn prepare_all(
-    shard: &Rc<Shard>,
-    mapping: &Arc<Mapping>,
-    signer: &Signer,
-    mut slice: ByteRange,
-) {
-    while let Some(want) = block_want(shard, mapping, signer, slice) {
-        slice.start += want.range.len();
-        prepare(shard, want);
-    }
-}
-
-/// Starts read-ahead for one block, on its owner.
-pub(crate) fn prepare(shard: &Rc<Shard>, want: BlockWant) {
-    let owner = shard.geometry.owner(want.mapping.home_hash, want.index);
-    if owner == shard.id {
-        begin_ahead(shard, &want);
-        return;
-    }
-    shard.counters.exchange_call();
-    let call = Call::Prepare(want);
-    shard.exchange.notify(call.lane(), owner, call);
-}
-
-/// Handles [`Call::Prepare`]. Starts no fill if memory is short, or if the origin is failing or throttles heavily. An
-/// empty range withdraws an earlier call.
-pub(crate) fn begin_ahead(shard: &Rc<Shard>, want: &BlockWant) {
-    if want.range.is_empty() {
-        return shard.sources.fills.remove_reader(want);
-    }
-    shard.sources.fills.add_reader(want);
-    let usage = || shard.owner.stores.borrow_mut().of(want.class).usage();
-    // In this order: the origin's health is behind a lock, which a warm read must not take.
-    if missing(shard, want, want.range).is_some()
-        && !shard.owner.lines.borrow().has(want.class, Lack::Fill)
-        && has_room_ahead(&usage(), want.range.len())
-        && shard
-            .origin
-            .of(&want.mapping.name.bucket)
-            .is_at_ease(want.mapping.name.as_ref().as_ref())
-    {
-        let begun = begin_missing(shard, want, Class::Speculative);
-        if want.is_own && begun == Begun::First {
-            sizing::note_load(shard, want, Protection::Ahead);
-        }
-    }
-    match shard.owner.stores.borrow_mut().of(want.class) {
-        // The scan follower predicts exact chunks, which may share their block with chunks that are read earlier.
-        store if want.is_own => store.protect(want.id(), want.range, Protection::Ahead, 0),
-        store => store.await_read(want.id()),
-    }
-}
-
-/// Whether a store has room for `bytes` more of read-ahead.
-pub fn has_room_ahead(usage: &Usage, bytes: u64) -> bool {
-    usage.in_flight_bytes + bytes <= usage.budget_bytes / AHEAD_DIVISOR
-}
-
 async fn fill(
     shard: Rc<Shard>,
     want: BlockWant,
@@ -389,14 +333,28 @@ async fn fill(
     if source == FillSource::Disk {
         return end_disk_fill(&shard, &want, permit);
     }
-    let result = ticket.clone().scope(pin!(fetch::fetch(&shard, &want, &mut permit, 0))).await;
+    fetch_and_end(&shard, &want, permit, ticket, None).await;
+}
+
+/// Fills the rest of a permit from a peer or the origin.
+async fn fetch_and_end(
+    shard: &Rc<Shard>,
+    want: &BlockWant,
+    mut permit: FillPermit,
+    ticket: Ticket,
+    followers: Option<Followers>,
+) {
+    let result = ticket
+        .clone()
+        .scope(pin!(fetch::fetch_across(shard, want, &mut permit, 0, followers)))
+        .await;
     match result {
         // The scheduler dropped the request, because no reader needed it.
         Err(FillError::Origin(OriginError::Busy)) if ticket.class() == Class::Speculative => {
-            settle(&shard, &want, permit, FillEnd::Abandoned);
-            wake(&shard, want.id(), source);
+            settle(shard, want, permit, FillEnd::Abandoned);
+            wake(shard, want.id(), FillSource::Origin);
         }
-        result => end(&shard, &want, permit, result),
+        result => end(shard, want, permit, result),
     }
 }
 

@@ -14,13 +14,13 @@ use nilas_shards::store::{Leases, leased_bytes};
 use super::serve::Responder;
 use crate::call::{BlockWant, Call, EtagHash, Found, OpenAnswer, OpenWant, ReadAnswer, Requester};
 use crate::cluster::client::{range_of, span_of};
-use crate::home::open::{self, FIRST_BODY_BYTES_MAX};
+use crate::home::open::{self, FIRST_BODY_BYTES_MAX, first_question};
 use crate::home::residency;
 use crate::metrics::PeerCount;
 use crate::mutation::Mutation;
 use crate::object::identity::NameRef;
 use crate::object::mapping::{Mapping, version_tag};
-use crate::owner::fill::{self, span};
+use crate::owner::fill;
 use crate::port::read::{self, ReadError, ReadRequest};
 use crate::prefetch;
 use crate::shard::Shard;
@@ -120,6 +120,14 @@ impl Serving<'_> {
             _ => ByteRange::new(0, 0),
         };
         range.end = range.end.min(range.start + FIRST_BODY_BYTES_MAX);
+        if !request.is_whole && matches!(sent, RangeForm::Single(SingleRange::FromTo { .. })) {
+            // The peer's client may not want all of a long range, so the peer requests the rest when it is needed.
+            let (block_bytes, sector_bytes) =
+                (self.shard.geometry.block_bytes, self.shard.settings.sector_bytes(mapping.class));
+            range.end = range
+                .end
+                .min(first_question((range.start, range.end), block_bytes, sector_bytes).end);
+        }
         if leased_bytes(&leases) > range.len() || (request.is_whole && range.start > 0) {
             leases.clear();
         }
@@ -217,11 +225,16 @@ impl Serving<'_> {
             prefetch::note_peer_read(self.shard, mapping, &self.signer, range);
             sizing::note_peer_read(self.shard, mapping, range);
         }
-        let first = self.block_want(mapping, range, requester).filter(|_| leases.is_empty());
-        let overhang = first.map_or(0, |first| span::overhang(self.shard, &first, range));
-        if overhang == 0 {
-            let rest = ByteRange::new(range.start + leased_bytes(&leases), range.end);
-            self.prepare(mapping, rest, requester);
+        let rest = ByteRange::new(range.start + leased_bytes(&leases), range.end);
+        let mut overhang = 0;
+        if let Some(first) = self.block_want(mapping, rest, requester) {
+            // The peer has divided its client's read already.
+            let parts = fill::ahead::parts_of(self.shard, mapping.class, rest, u64::MAX);
+            if leases.is_empty() {
+                overhang = fill::ahead::prepare_after(self.shard, &first, parts);
+            } else {
+                fill::ahead::prepare_parts(self.shard, &first, parts);
+            }
         }
         let (leases, is_from_origin) = match leases.is_empty() && !range.is_empty() {
             true => self.read(mapping, range, requester, overhang).await?,
@@ -262,19 +275,7 @@ impl Serving<'_> {
         Some(BlockWant { is_own: self.is_own, requester, ..want })
     }
 
-    /// Starts the fills of all blocks after the first, which the next read starts.
-    fn prepare(&self, mapping: &Arc<Mapping>, range: ByteRange, requester: Requester) {
-        let mut rest = range;
-        while let Some(want) = self.block_want(mapping, rest, requester) {
-            let is_first = rest.start == range.start;
-            rest.start += want.range.len();
-            if !is_first {
-                fill::prepare(self.shard, want);
-            }
-        }
-    }
-
-    /// At least the first byte of `range`, and whether it had to come from the origin. For `overhang`, see [`span`].
+    /// At least the first byte of `range`, and whether it had to come from the origin. For `overhang`, see [`fill::span`].
     async fn read(
         &self,
         mapping: &Arc<Mapping>,

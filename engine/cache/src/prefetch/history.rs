@@ -59,6 +59,12 @@ impl ReaderHistory {
         self.account_blocks.update(Relaxed, Relaxed, |it| it.saturating_sub(blocks)).min(blocks)
     }
 
+    /// Takes `blocks` from the account, unless that would leave less than `reserve`. Returns whether it did.
+    pub(crate) fn pay(&self, blocks: u64, reserve: u64) -> bool {
+        let rest = |balance: u64| balance.checked_sub(blocks).filter(|rest| *rest >= reserve);
+        self.account_blocks.fetch_update(Relaxed, Relaxed, rest).is_ok()
+    }
+
     pub(crate) fn deposit(&self, blocks: u64) {
         self.account_blocks.update(Relaxed, Relaxed, |it| (it + blocks).min(ACCOUNT_BLOCKS_MAX));
     }
@@ -105,6 +111,11 @@ mod tests {
     fn the_account_gives_only_what_it_has() {
         let history = ReaderHistory::default();
         assert_eq!([10, 10, 10].map(|blocks| history.withdraw(blocks)), [10, 6, 0]);
+        history.deposit(5);
+        assert_eq!(
+            [(6, 0), (2, 4), (2, 3)].map(|it| history.pay(it.0, it.1)),
+            [false, false, true]
+        );
         history.deposit(1000);
         assert_eq!(history.withdraw(1000), ACCOUNT_BLOCKS_MAX);
     }

@@ -41,8 +41,6 @@ use crate::shard::Shard;
 use head::Shape;
 use stream::Stream;
 
-pub use stream::BLOCKS_AHEAD_MAX;
-
 /// Attempts at a read whose version keeps disappearing from the origin. After that, the request is relayed.
 const RESTARTS_MAX: usize = 3;
 

@@ -24,6 +24,9 @@ const FIRST_RESPONSE_BYTES: u64 = 8 * MIB;
 const EXACT_RANGE_AHEAD_BLOCKS: u64 = 16;
 /// With `cache.prefetch`, a GET may cost this much more. The node as a whole gets it only once.
 const HEAD_START_BLOCKS: u64 = 16;
+/// The origin may serve this multiple of the clients' requests, plus one for each part that they take.
+const REQUESTS_MULTIPLE: u64 = 3;
+const PART_BLOCKS: u64 = 4;
 /// How long after the origin's last refusal a prefix counts as throttled.
 const THROTTLED_TIME: Duration = Duration::from_secs(5);
 
@@ -72,6 +75,7 @@ pub(super) struct Judge {
     /// Whether more clients write than the scheduler has places for.
     has_too_many_writers: bool,
     objects: BTreeMap<String, (Object, Balance)>,
+    taken_bytes: u64,
     /// Until when the origin is known to refuse requests, for each prefix.
     refused_at: [Option<Monotonic>; PREFIXES.len()],
     pub coverage: Coverage,
@@ -92,6 +96,7 @@ impl Judge {
             pause_limit: scenario.pause_limit(),
             has_too_many_writers: scenario.writers > scenario.origin_requests_max * 3 / 4,
             objects: BTreeMap::new(),
+            taken_bytes: 0,
             refused_at: [None; PREFIXES.len()],
             coverage: Coverage::default(),
             violations: Vec::new(),
@@ -144,6 +149,7 @@ impl Judge {
         balance.taken_bytes += taken_bytes;
         balance.allowed_bytes += allowed_bytes;
         self.coverage.read_bytes += read_bytes;
+        self.taken_bytes += taken_bytes;
     }
 
     fn balance(&mut self, object: &Object) -> &mut Balance {
@@ -161,6 +167,19 @@ impl Judge {
             total.fetched_bytes += balance.fetched_bytes;
         }
         self.check_balance("all objects", &total, self.head_start_bytes);
+    }
+
+    /// Requests are balanced over all objects, since hits on one may pay for the node's own requests for another.
+    pub(crate) fn check_origin_requests(&mut self) {
+        let Coverage { requests, origin_requests, .. } = self.coverage;
+        let parts = self.taken_bytes / (PART_BLOCKS * self.block_bytes);
+        let allowed = REQUESTS_MULTIPLE * (requests + parts);
+        if origin_requests > allowed {
+            self.violation(format!(
+                "the origin served {origin_requests} requests, but may get {allowed}: clients sent {requests}, and took {parts} parts"
+            ));
+        }
+        self.coverage.requests_used_percent = 100 * origin_requests / allowed.max(1);
     }
 
     fn check_balance(&mut self, name: &str, balance: &Balance, head_start_bytes: u64) {
@@ -242,6 +261,10 @@ pub struct Coverage {
     pub fetched_bytes: u64,
     /// The most that the node fetched of any object, as a share of what it may fetch.
     pub bound_used_percent: u64,
+    /// Requests that the origin did not refuse.
+    pub origin_requests: u64,
+    /// The most of those in any run, as a share of what the node may send.
+    pub requests_used_percent: u64,
 }
 
 impl Coverage {
@@ -256,6 +279,8 @@ impl Coverage {
         self.read_bytes += other.read_bytes;
         self.fetched_bytes += other.fetched_bytes;
         self.bound_used_percent = self.bound_used_percent.max(other.bound_used_percent);
+        self.origin_requests += other.origin_requests;
+        self.requests_used_percent = self.requests_used_percent.max(other.requests_used_percent);
     }
 }
 
@@ -267,8 +292,11 @@ impl fmt::Display for Coverage {
             formatter,
             "{aborted} aborted, {paused} paused ({disconnected} disconnected), {throttled} throttled, \
              {writes} writes; the node fetched {ratio:.2} times what clients read, and at most {} % \
-             of an object's bound",
-            self.bound_used_percent
+             of an object's bound; it sent {} requests for the clients' {}, and at most {} % of their bound",
+            self.bound_used_percent,
+            self.origin_requests,
+            self.requests,
+            self.requests_used_percent
         )
     }
 }

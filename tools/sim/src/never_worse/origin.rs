@@ -57,6 +57,7 @@ impl Handler {
             }
             return replier.reply(Ok(response));
         }
+        self.scene.judge.borrow_mut().coverage.origin_requests += 1;
         if request.key.is_none() {
             return replier.reply(Ok(listing(&name)));
         }

@@ -151,7 +151,7 @@ pub(crate) fn note(
         && (want.pinned.is_some()
             || shard.home.judge.borrow().may_share(mapping.name.as_ref().as_ref()))
     {
-        fill::prepare_all(shard, mapping, signer, ahead);
+        fill::ahead::prepare_all(shard, mapping, signer, ahead, slice.len());
     }
 }
 

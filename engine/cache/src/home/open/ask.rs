@@ -9,6 +9,7 @@ use nilas_origin::{AnswerBody, OriginAnswer, OriginError, Signer, is_token_error
 
 use super::flight::Flight;
 use super::install::{Shown, learn, needs_decryption, note_refusal};
+use super::later::LaterParts;
 use super::lookup::{self, at_hand, known};
 use super::peer::{self, Asked, PeerLease};
 use super::plan::Plan;
@@ -136,7 +137,14 @@ async fn ask_in_cluster(
     }
     match peer::ask(shard, asking, &plan, known.is_some()).await {
         Asked::Replied(reply, lease) => {
-            conclude(shard, Asking { lease, ..asking }, plan, known, Ok(reply)).await
+            conclude(
+                shard,
+                Asking { lease, ..asking },
+                plan,
+                known,
+                (Ok(reply), LaterParts::default()),
+            )
+            .await
         }
         Asked::DonorHasBytes => {
             send_request(shard, asking, Plan::of_headers(name, want), known).await
@@ -182,13 +190,18 @@ pub(super) struct Asking<'a> {
 async fn send_request(
     shard: &Rc<Shard>,
     asking: Asking<'_>,
-    plan: Plan,
+    mut plan: Plan,
     known: Option<Arc<Mapping>>,
 ) -> Outcome {
     let Asking { name, hash, era, signer, .. } = asking;
     let subject = Subject { name, home_hash: hash, class: plan.class, era };
+    let mut later = LaterParts::send(shard, asking, &mut plan);
     let reply = shard.sources.ask(&plan.question(subject, signer, asking.want.is_own)).await;
-    conclude(shard, asking, plan, known, reply).await
+    if !matches!(&reply, Ok(Reply::Proven(proven)) if plan.is_served_by(proven.range)) {
+        // They hold slots at the origin, which the next request may need.
+        later = LaterParts::default();
+    }
+    conclude(shard, asking, plan, known, (reply, later)).await
 }
 
 /// Acts on the reply to `plan`.
@@ -197,7 +210,7 @@ async fn conclude(
     asking: Asking<'_>,
     plan: Plan,
     known: Option<Arc<Mapping>>,
-    reply: Result<Reply, OriginError>,
+    (reply, later): (Result<Reply, OriginError>, LaterParts),
 ) -> Outcome {
     let Asking { name, signer, .. } = asking;
     let is_silent = match &reply {
@@ -226,7 +239,8 @@ async fn conclude(
     match (reply, known) {
         (Err(error), _) => Outcome::Failed(error),
         (Ok(Reply::Proven(proven)), known) => {
-            accept_response(shard, asking, untagged::separate(shard, proven, known).await).await
+            let proven = untagged::separate(shard, proven, known).await;
+            accept_response(shard, asking, proven, later).await
         }
         (Ok(Reply::Unchanged), Some(mapping)) => {
             let mapping = asking.tails.tailed(mapping);
@@ -262,7 +276,12 @@ async fn conclude(
     }
 }
 
-async fn accept_response(shard: &Rc<Shard>, asking: Asking<'_>, proven: Proven) -> Outcome {
+async fn accept_response(
+    shard: &Rc<Shard>,
+    asking: Asking<'_>,
+    proven: Proven,
+    later: LaterParts,
+) -> Outcome {
     let Proven { mapping, range, body, .. } = proven;
     let mapping = asking.tails.tailed(mapping);
     let at_hand = asking.written.and_then(|written| written.bytes_of(shard, &mapping));
@@ -274,6 +293,7 @@ async fn accept_response(shard: &Rc<Shard>, asking: Asking<'_>, proven: Proven) 
     let source = asking.lease.map_or(FillSource::Origin, |lease| lease.source);
     // Offer the bytes before the mapping is installed. Otherwise a reader would fetch bytes that are already in flight.
     spread::spread(shard, &mapping, asking.signer, bytes, (source, uses)).await;
+    later.spread(shard, &mapping, asking.signer).await;
     if let Some(written) = asking.written {
         written.check_kept(shard, &mapping).await;
     }

@@ -97,7 +97,7 @@ async fn ask_owner(
     let (name, revalidate) = (asking.name.as_ref().as_ref(), asking.is_doubted);
     let open = Open {
         has_body,
-        range: plan.range().map(Into::into),
+        range: plan.range_for_owner().map(Into::into),
         is_whole: want.range == RangeForm::Absent && !plan.is_part(),
         checksums: want.checksums,
         tail_start: want.tail_start,

@@ -1,5 +1,5 @@
-//! Chooses the origin request that opens an object: the client's range, rounded to whole sectors and limited to about
-//! one block; the first part of a whole object; or a HEAD if only headers are missing. If a version is known, `revalidation`
+//! Chooses the origin request that opens an object: the client's range, rounded to whole sectors and limited to two
+//! blocks unless `later` extends it; the first part of a whole object; or a HEAD if only headers are missing. If a version is known, `revalidation`
 //! chooses among these requests.
 
 use nilas_base::ByteRange;
@@ -9,7 +9,7 @@ use nilas_origin::{OriginAnswer, Signer};
 use crate::call::OpenWant;
 use crate::object::identity::ObjectName;
 use crate::object::mapping::{
-    EMPTY_ETAG, Mapping, StoreClass, Subject, content_range, strong_etag,
+    EMPTY_ETAG, Mapping, OBJECT_BYTES_MAX, StoreClass, Subject, content_range, strong_etag,
 };
 use crate::object::naming::{NameClass, name_class};
 use crate::shard::Shard;
@@ -18,6 +18,18 @@ use crate::source::{Condition, Question};
 /// The most bytes that the first response may bring into the cache. Readers fetch the rest of a longer object through
 /// fills.
 pub(crate) const FIRST_BODY_BYTES_MAX: u64 = 8 << 20;
+
+/// A range of up to so many blocks is requested whole, although its client may hang up after the first byte.
+pub(super) const FIRST_REQUEST_BLOCKS: u64 = 2;
+
+/// A read that is longer than the request which opens its object.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LongRead {
+    /// What is to be fetched for it.
+    pub(super) sectors: ByteRange,
+    /// The length that the client has requested.
+    pub(super) bytes: u64,
+}
 
 /// One request to the sources.
 #[derive(Debug)]
@@ -32,6 +44,7 @@ pub(crate) struct Plan {
     replaces_get: bool,
     /// Whether the range was chosen from the known version. A newer version may be too short for it.
     is_part: bool,
+    long_read: Option<LongRead>,
     /// The store of the object's class.
     pub class: StoreClass,
     /// Whether an error response also applies to the client's own request.
@@ -74,6 +87,7 @@ impl Plan {
             if_none_match,
             replaces_get: false,
             is_part: false,
+            long_read: long_read(shard, want, class).filter(|_| !head && known.is_none()),
             class,
             is_as_asked: head != want.body,
         }
@@ -88,6 +102,7 @@ impl Plan {
             if_none_match: None,
             replaces_get: false,
             is_part: false,
+            long_read: None,
             class: class_of(&name.key),
             is_as_asked: false,
         }
@@ -105,8 +120,27 @@ impl Plan {
 
     /// A GET of a part of a known version, which revalidates that version too.
     pub(super) fn of_part(name: &ObjectName, part: ByteRange) -> Plan {
-        let range = Some(SingleRange::FromTo { first: part.start, last: part.end - 1 });
+        let range = Some(single_range(part));
         Plan { head: false, range, is_part: true, is_as_asked: true, ..Plan::of_facts(name) }
+    }
+
+    /// Says what else the read needs, from the start of this request's range on.
+    pub(super) fn with_long_read(self, long_read: Option<LongRead>) -> Plan {
+        Plan { long_read, ..self }
+    }
+
+    pub(super) fn long_read(&self) -> Option<LongRead> {
+        self.long_read
+    }
+
+    /// Replaces the range.
+    pub(super) fn request(&mut self, range: ByteRange) {
+        self.range = Some(single_range(range));
+    }
+
+    /// Whether a body with this range ends where it should, unlike that of an origin which ignores ranges.
+    pub(super) fn is_served_by(&self, sent: ByteRange) -> bool {
+        matches!(self.range, Some(SingleRange::FromTo { last, .. }) if sent.end <= last + 1)
     }
 
     pub(super) fn is_part(&self) -> bool {
@@ -122,8 +156,9 @@ impl Plan {
         self.head
     }
 
-    pub(super) fn range(&self) -> Option<SingleRange> {
-        self.range
+    /// The range for the owner node, which sends the requests for the later parts itself.
+    pub(super) fn range_for_owner(&self) -> Option<SingleRange> {
+        self.long_read.map(|read| single_range(read.sectors)).or(self.range)
     }
 
     /// Builds the request.
@@ -171,6 +206,24 @@ impl Plan {
     }
 }
 
+fn single_range(range: ByteRange) -> SingleRange {
+    SingleRange::FromTo { first: range.start, last: range.end - 1 }
+}
+
+/// A client's range of an unknown object, if it names both ends and the first request does not cover it.
+fn long_read(shard: &Shard, want: OpenWant, class: StoreClass) -> Option<LongRead> {
+    let RangeForm::Single(SingleRange::FromTo { first, last }) = want.range else { return None };
+    // Some clients request the rest of an object by a very large number.
+    if want.is_own || last >= OBJECT_BYTES_MAX {
+        return None;
+    }
+    let (range, sector_bytes) =
+        (ByteRange::new(first, last + 1), shard.settings.sector_bytes(class));
+    let asked = first_question((first, last + 1), shard.geometry.block_bytes, sector_bytes);
+    (asked.end < range.end)
+        .then(|| LongRead { sectors: range.rounded_out(sector_bytes), bytes: range.len() })
+}
+
 /// Whether a read of a whole object starts with a request for its first part. The rest of a large object is then
 /// fetched in parallel, and no response is aborted. If checksums are wanted too, one response brings everything.
 fn requests_first_part(want: OpenWant, class: StoreClass, known: Option<&Mapping>) -> bool {
@@ -205,22 +258,23 @@ fn request_range(
         RangeForm::Other => return None,
     };
     let (start, end) = match single {
-        SingleRange::Last { length } if length <= FIRST_BODY_BYTES_MAX => {
+        SingleRange::Last { length } => {
             // Extend the suffix so that it includes a sector border at or before the first wanted byte.
-            return Some(Some(SingleRange::Last { length: length + sector_bytes - 1 }));
+            let length = (length.saturating_add(sector_bytes) - 1).min(FIRST_BODY_BYTES_MAX);
+            return Some(Some(SingleRange::Last { length }));
         }
-        SingleRange::Last { .. } => return None,
         SingleRange::From { first } => (first, u64::MAX),
         SingleRange::FromTo { first, last } => (first, last.saturating_add(1)),
     };
     let asked = first_question((start, end), block_bytes, sector_bytes);
-    Some(Some(SingleRange::FromTo { first: asked.start, last: asked.end - 1 }))
+    Some(Some(single_range(asked)))
 }
 
 /// The first range to request of an unknown object, for a read of `start..end`, in whole sectors. A read that is longer
-/// than a block is cut at the end of its first block, and the other blocks are fetched in parallel.
+/// than [`FIRST_REQUEST_BLOCKS`] is cut at the end of its first block.
 pub fn first_question((start, end): (u64, u64), block_bytes: u64, sector_bytes: u64) -> ByteRange {
     let block_end = (start / block_bytes).saturating_add(1).saturating_mul(block_bytes);
-    let end = if end.saturating_sub(start) <= block_bytes { end } else { block_end };
+    let whole_bytes_max = (FIRST_REQUEST_BLOCKS * block_bytes).min(FIRST_BODY_BYTES_MAX);
+    let end = if end.saturating_sub(start) <= whole_bytes_max { end } else { block_end };
     ByteRange::new(start, end.max(start)).rounded_out(sector_bytes)
 }

@@ -7,17 +7,17 @@
 use std::sync::Arc;
 
 use nilas_base::ByteRange;
-use nilas_net::range::Resolved;
+use nilas_net::range::{RangeForm, Resolved, SingleRange};
 use nilas_origin::Signer;
 use nilas_shards::store::ShortRead;
 
 use super::install::needs_decryption;
 use super::lookup::is_revalidated_by_head;
-use super::plan::{Plan, first_question};
+use super::plan::{LongRead, Plan, first_question};
 use crate::call::OpenWant;
 use crate::home::residency;
 use crate::object::mapping::Mapping;
-use crate::s3::get::BLOCKS_AHEAD_MAX;
+use crate::owner::fill::parts::{BLOCKS_AHEAD_MAX, part_bytes_max};
 use crate::shard::Shard;
 
 /// `None` for a conditional request, which keeps the known mapping if the ETag is unchanged. `is_being_fetched` means
@@ -37,13 +37,46 @@ pub(super) async fn plan(
         return Some(Plan::new(shard, name, want, None));
     }
     if let Some(gap) = gap.filter(|_| !want.checksums) {
-        return Some(Plan::of_part(name, part_for(shard, known, gap).await));
+        let part = part_for(shard, known, gap).await;
+        let long_read = long_read(shard, known, want, gap, part).await;
+        return Some(Plan::of_part(name, part).with_long_read(long_read));
     }
     if want.body && needs_decryption(known, signer) {
         return Some(Plan::of_part(name, ByteRange::new(0, 1)));
     }
     is_revalidated_by_head(shard, name.as_ref().as_ref(), want.body)
         .then(|| Plan::of_revalidation(name, want))
+}
+
+/// The bytes of a gap that can be fetched before the client has taken any, if those are more than `part`.
+async fn long_read(
+    shard: &Shard,
+    known: &Arc<Mapping>,
+    want: OpenWant,
+    gap: ByteRange,
+    part: ByteRange,
+) -> Option<LongRead> {
+    let block_bytes = shard.geometry.block_bytes;
+    let bytes_max = match want.range {
+        _ if want.is_own => 0,
+        RangeForm::Single(SingleRange::FromTo { last, .. }) if last < known.length - 1 => {
+            u64::from(BLOCKS_AHEAD_MAX) * block_bytes
+        }
+        // As for an unknown object.
+        RangeForm::Absent | RangeForm::Single(SingleRange::Last { .. }) => {
+            part_bytes_max(block_bytes)
+        }
+        _ => 0,
+    };
+    let end = gap.end.min(gap.start + bytes_max);
+    if end <= part.end {
+        return None;
+    }
+    let end = end.next_multiple_of(shard.settings.sector_bytes(known.class));
+    let held = residency::resident_or_filling(shard, known, ByteRange::new(part.end, end)).await;
+    let end = held.iter().map(|cached| cached.start).fold(end, u64::min);
+    let sectors = ByteRange::new(part.start, end);
+    (end > part.end).then_some(LongRead { sectors, bytes: gap.len().min(bytes_max) })
 }
 
 /// What to request for a gap, as a fill would: its pages if it is isolated, or else its sectors up to the cached bytes on

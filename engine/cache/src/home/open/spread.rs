@@ -25,10 +25,21 @@ pub(crate) async fn spread(
     (range, body): (ByteRange, AnswerBody),
     (source, uses): (FillSource, u8),
 ) {
-    let (first, mut turn) = oneshot::channel();
-    let _ = first.send(BodyAt { body, offset: range.start });
+    let (first, turn) = oneshot::channel();
+    let _ = first.send(BodyAt { body, offset: range.start, source });
+    offer_all(shard, mapping, signer, (range, turn), uses).await;
+}
+
+/// As [`spread`], for a body that `turn` will deliver. If it does not, the owners fetch their pieces themselves.
+pub(super) async fn offer_all(
+    shard: &Rc<Shard>,
+    mapping: &Arc<Mapping>,
+    signer: &Signer,
+    (range, mut turn): (ByteRange, oneshot::Receiver<BodyAt>),
+    uses: u8,
+) {
     for piece in pieces(shard, mapping, range) {
-        turn = offer(shard, mapping, signer, piece, (turn, source, uses)).await;
+        turn = offer(shard, mapping, signer, piece, (turn, uses)).await;
     }
 }
 
@@ -69,7 +80,7 @@ async fn offer(
     mapping: &Arc<Mapping>,
     signer: &Signer,
     (class, piece): (StoreClass, ByteRange),
-    (turn, source, uses): (oneshot::Receiver<BodyAt>, FillSource, u8),
+    (turn, uses): (oneshot::Receiver<BodyAt>, u8),
 ) -> oneshot::Receiver<BodyAt> {
     let (next, next_turn) = oneshot::channel();
     let index = shard.geometry.block_index(piece.start);
@@ -85,7 +96,7 @@ async fn offer(
         signer: signer.clone(),
     };
     let to = shard.geometry.owner(mapping.home_hash, index);
-    let call = AdoptCall { want, turn: Some(turn), next: Some(next), source };
+    let call = AdoptCall { want, turn: Some(turn), next: Some(next) };
     match *shard.call(to, Box::new(Call::Adopt(call))).await {
         Call::Adopt(AdoptCall { turn: Some(declined), .. }) => declined,
         _ => next_turn,

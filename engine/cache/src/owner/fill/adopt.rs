@@ -4,13 +4,12 @@
 
 use std::rc::Rc;
 
-use nilas_origin::OriginError;
 use nilas_shards::Delivered;
 use nilas_shards::store::FillPermit;
 use tokio::sync::oneshot;
 
 use super::pump::pump;
-use super::{FillError, end, fetch, permit, span};
+use super::{FillError, end, fetch, permit};
 use crate::call::{BlockWant, BodyAt, Call};
 use crate::metrics::OriginEvent;
 use crate::owner::disk::FillSource;
@@ -20,13 +19,11 @@ use crate::shard::Shard;
 /// Handles [`Call::Adopt`]. Takes `turn` out of the call if this shard adopts the bytes.
 pub(crate) fn serve_adopt(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Adopt(call) = &mut *delivered else { return };
-    if call.next.is_none() {
-        span::serve_offer(shard, call);
-    } else if let Some(permit) = permit_for_all(shard, &call.want)
+    if let Some(permit) = permit_for_all(shard, &call.want)
         && let Some(links) = call.turn.take().zip(call.next.take())
     {
         shard.counters.fill_begun();
-        shard.spawn(adopt(Rc::clone(shard), call.want.clone(), permit, links, call.source));
+        shard.spawn(adopt(Rc::clone(shard), call.want.clone(), permit, links));
     }
     protect(shard, &call.want);
     delivered.reply();
@@ -47,9 +44,8 @@ async fn adopt(
     want: BlockWant,
     permit: FillPermit,
     (turn, next): (oneshot::Receiver<BodyAt>, oneshot::Sender<BodyAt>),
-    source: FillSource,
 ) {
-    receive(&shard, &want, permit, (turn.await.ok(), Some(next)), source).await;
+    receive(&shard, &want, permit, turn.await.ok(), next).await;
 }
 
 /// Fills the wanted bytes from `body`, unless it was lost, and passes it on to `next`.
@@ -57,32 +53,28 @@ pub(super) async fn receive(
     shard: &Rc<Shard>,
     want: &BlockWant,
     mut permit: FillPermit,
-    (body, next): (Option<BodyAt>, Option<oneshot::Sender<BodyAt>>),
-    source: FillSource,
+    body: Option<BodyAt>,
+    next: oneshot::Sender<BodyAt>,
 ) {
-    let start = u64::from(want.index) * shard.geometry.block_bytes + want.range.start;
-    let result = match (body, next) {
-        (Some(BodyAt { mut body, offset }), Some(next)) => {
-            let pumped = pump(shard, want, &mut permit, (&mut body, source), start - offset).await;
-            // After the last block there is no receiver, and the body is dropped.
-            pumped.map(|()| drop(next.send(BodyAt { body, offset: start + want.range.len() })))
+    let mut tries_without_progress = 0;
+    if let Some(BodyAt { mut body, offset, source }) = body {
+        let start = u64::from(want.index) * shard.geometry.block_bytes + want.range.start;
+        match pump(shard, want, &mut permit, (&mut body, source), start - offset).await {
+            Ok(()) => {
+                // After the last block there is no receiver, and the body is dropped.
+                drop(next.send(BodyAt { body, offset: start + want.range.len(), source }));
+                return end(shard, want, permit, Ok(()));
+            }
+            Err(FillError::BrokeOff(_)) if source == FillSource::Origin => {
+                shard.counters.origin_event(OriginEvent::Resume);
+                tries_without_progress = u32::from(permit.remaining() == permit.run());
+            }
+            Err(FillError::BrokeOff(_)) => {}
+            Err(error) => return end(shard, want, permit, Err(error)),
         }
-        (Some(BodyAt { mut body, offset }), None) => {
-            pump(shard, want, &mut permit, (&mut body, source), start - offset).await
-        }
-        (None, next) => {
-            drop(next);
-            Err(FillError::BrokeOff(OriginError::broken("an earlier block was interrupted")))
-        }
-    };
-    let result = match result {
-        Err(FillError::BrokeOff(_)) if source == FillSource::Origin => {
-            shard.counters.origin_event(OriginEvent::Resume);
-            let made_no_progress = permit.remaining() == permit.run();
-            fetch::fetch(shard, want, &mut permit, u32::from(made_no_progress)).await
-        }
-        Err(FillError::BrokeOff(_)) => fetch::fetch(shard, want, &mut permit, 0).await,
-        ended => ended,
-    };
+    }
+    // The later blocks need not wait for this one.
+    drop(next);
+    let result = fetch::fetch(shard, want, &mut permit, tries_without_progress).await;
     end(shard, want, permit, result);
 }

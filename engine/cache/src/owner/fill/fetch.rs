@@ -15,7 +15,7 @@ use nilas_shards::store::FillPermit;
 
 use super::FillError;
 use super::pump::{pump, pump_part};
-use super::span::NextFill;
+use super::span::Followers;
 use crate::call::{BlockWant, Requester};
 use crate::cluster::client::{self, span_of};
 use crate::cluster::{Route, route};
@@ -47,7 +47,7 @@ pub(super) async fn fetch_across(
     want: &BlockWant,
     permit: &mut FillPermit,
     mut tries_without_progress: u32,
-    mut next: Option<NextFill>,
+    mut next: Option<Followers>,
 ) -> Result<(), FillError> {
     if shard.cluster.is_some() {
         Box::pin(fetch_from_peers(shard, want, permit, &mut next)).await;
@@ -85,7 +85,7 @@ async fn fetch_from_peers(
     shard: &Rc<Shard>,
     want: &BlockWant,
     permit: &mut FillPermit,
-    next: &mut Option<NextFill>,
+    next: &mut Option<Followers>,
 ) {
     let mapping = &want.mapping;
     let name = mapping.name.as_ref().as_ref();
@@ -98,8 +98,6 @@ async fn fetch_from_peers(
         if permit.remaining().is_empty() {
             return;
         }
-        // The next fill counts its bytes as a peer's, so it takes no part in a fallback to the origin.
-        let next = next.take();
         let range = remaining_range(shard, want, permit, next.as_ref());
         let tag = version_tag(&mapping.etag, mapping.last_modified.as_deref()).into_owned();
         let fill = Fill { tag, length: mapping.length, span: span_of(range), is_cache_only };
@@ -109,17 +107,17 @@ async fn fetch_from_peers(
             && sent.span == span_of(range)
             && pump(shard, want, permit, (&mut body, sent.into()), 0).await.is_ok()
         {
-            finish(shard, body, next).await;
+            finish(shard, (body, sent.into()), next.take()).await;
         }
     }
 }
 
-/// What the permit and the next fill still lack, as bytes of the object.
+/// What the permit and the next fills still lack, as bytes of the object.
 fn remaining_range(
     shard: &Shard,
     want: &BlockWant,
     permit: &FillPermit,
-    next: Option<&NextFill>,
+    next: Option<&Followers>,
 ) -> ByteRange {
     let block_start = u64::from(want.index) * shard.geometry.block_bytes;
     let rest = permit.remaining();
@@ -133,7 +131,7 @@ async fn fetch_once(
     shard: &Rc<Shard>,
     want: &BlockWant,
     permit: &mut FillPermit,
-    next: &mut Option<NextFill>,
+    next: &mut Option<Followers>,
 ) -> Result<(), FillError> {
     let range = remaining_range(shard, want, permit, next.as_ref());
     let mapping = &want.mapping;
@@ -155,7 +153,7 @@ async fn fetch_once(
     if brought.contains(range) {
         let skipped_bytes = range.start - brought.start;
         pump(shard, want, permit, (&mut body, FillSource::Origin), skipped_bytes).await?;
-        finish(shard, body, next.take()).await;
+        finish(shard, (body, FillSource::Origin), next.take()).await;
         return Ok(());
     }
     // The origin limits the length of a range. Bytes beyond this block are left to the next fill's own request.
@@ -208,10 +206,10 @@ fn is_whole_without_length(mapping: &Mapping, range: ByteRange, answer: &OriginA
             .all(|it| !headers.contains_key(it))
 }
 
-/// Passes a body that has completed its fill on to the next fill, if there is one.
-async fn finish(shard: &Shard, body: AnswerBody, next: Option<NextFill>) {
+/// Passes a body that has completed its fill on to the next fills, if there are any.
+async fn finish(shard: &Shard, (body, source): (AnswerBody, FillSource), next: Option<Followers>) {
     match next {
-        Some(next) => next.continue_with(body),
+        Some(next) => next.continue_with(body, source),
         None => read_end(shard, body).await,
     }
 }

@@ -9,8 +9,9 @@ use nilas_base::{ByteRange, HashMap};
 use nilas_origin::{Class, Signer, Ticket};
 use nilas_shards::store::BlockId;
 
-use super::{block_want, prepare};
-use crate::call::BlockWant;
+use super::ahead::prepare;
+use super::block_want;
+use crate::call::{BlockWant, Call};
 use crate::object::mapping::{Mapping, StoreClass};
 use crate::shard::Shard;
 
@@ -24,6 +25,8 @@ struct Fill {
     ticket: Ticket,
     /// The readers that it is read ahead for.
     readers: u32,
+    /// The fill whose request brings these bytes too, if that is another.
+    leader: Option<BlockWant>,
 }
 
 impl Fill {
@@ -34,18 +37,19 @@ impl Fill {
 
 impl ScheduledFills {
     /// Returns the ticket of a new fill, and lists the fill unless a client waits for it.
-    pub(super) fn add(&self, want: &BlockWant, run: ByteRange, class: Class) -> Ticket {
+    pub(super) fn add(
+        &self,
+        want: &BlockWant,
+        run: ByteRange,
+        class: Class,
+        leader: Option<BlockWant>,
+    ) -> Ticket {
         let ticket = Ticket::for_cache(class);
         if class != Class::Demand {
-            let fill = Fill { store: want.class, run, ticket: ticket.clone(), readers: 1 };
+            let fill = Fill { store: want.class, run, ticket: ticket.clone(), readers: 1, leader };
             self.0.borrow_mut().entry(want.id()).or_default().push(fill);
         }
         ticket
-    }
-
-    /// Raises the fills that a read is about to wait for to that read's class.
-    pub(super) fn promote(&self, want: &BlockWant) {
-        self.for_each(want, |fill| fill.ticket.promote(class_of(want.is_own)));
     }
 
     /// Notes that one more reader expects these bytes.
@@ -88,6 +92,26 @@ impl ScheduledFills {
         fills.retain(|fill| fill.store != want.class || fill.run != run);
         if fills.is_empty() {
             blocks.remove(&want.id());
+        }
+    }
+}
+
+/// Raises the fills that a read is about to wait for to that read's class. Handles [`Call::Promote`].
+pub(crate) fn promote(shard: &Shard, want: &BlockWant) {
+    let (class, mut leaders) = (class_of(want.is_own), Vec::new());
+    shard.sources.fills.for_each(want, |fill| {
+        leaders.extend(fill.leader.as_ref().filter(|_| fill.ticket.class() < class).cloned());
+        fill.ticket.promote(class);
+    });
+    for leader in leaders {
+        let owner = shard.geometry.owner(leader.mapping.home_hash, leader.index);
+        let leader = BlockWant { is_own: want.is_own, ..leader };
+        if owner == shard.id {
+            promote(shard, &leader);
+        } else {
+            shard.counters.exchange_call();
+            let call = Call::Promote(leader);
+            shard.exchange.notify(call.lane(), owner, call);
         }
     }
 }

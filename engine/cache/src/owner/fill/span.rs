@@ -1,85 +1,103 @@
-//! One request for a range that crosses a block border and is no longer than a block. Longer ranges take one request
-//! per block, because connections to an origin are faster side by side.
+//! One origin request for a [part](super::parts) that spans several blocks.
 //!
-//! The reader does not announce the second block to its owner. It extends its read of the first block by the
-//! *overhang*, the bytes beyond the border. If the first owner has to fetch the end of its block, it has the second
-//! owner reserve memory, requests both parts, and passes the response body on after its own. Otherwise it announces
-//! the second block as the reader would have.
+//! The reader announces a part only to the owner of its first block. It extends its range in that block by the
+//! *overhang*, the bytes beyond the border. If that owner has to fetch the end of its block, it becomes the *leader*: it
+//! has the next owners reserve memory for as long as their bytes are missing too, and sends one request for them all.
+//! The response body then passes from owner to owner. What the request does not cover is announced as a new part.
 
-use std::pin::pin;
 use std::rc::Rc;
 
 use nilas_base::ByteRange;
 use nilas_origin::{AnswerBody, Class, Ticket};
-use nilas_shards::store::{FillPermit, Read, ReadKind};
+use nilas_shards::protection::Protection;
+use nilas_shards::store::FillPermit;
 use tokio::sync::oneshot;
 
+use super::ahead::{begin_ahead, has_room_ahead, prepare_part};
+use super::schedule::class_of;
 use super::wait_queue::Lack;
-use super::{adopt, begin_ahead, block_want, end, fetch, has_room_ahead, missing, permit, prepare};
+use super::{adopt, fetch_and_end, missing, permit};
 use crate::call::{AdoptCall, BlockWant, BodyAt, Call, FillSource, ReadCall, Requester};
 use crate::cluster::{Route, route};
 use crate::metrics::FillEnd;
 use crate::owner::disk;
 use crate::prefetch;
 use crate::shard::Shard;
+use crate::telemetry::sizing;
 
-/// The fill at the start of the next block, which waits for the rest of a response. Dropping this cancels that fill.
-pub(super) struct NextFill {
-    /// The fill's range in the object.
+/// The fills in the following blocks, which wait for the rest of a response. Dropping this cancels them.
+pub(super) struct Followers {
+    /// Their range in the object.
     pub(super) range: ByteRange,
     body: oneshot::Sender<BodyAt>,
 }
 
-impl NextFill {
+impl Followers {
     /// Passes on a body whose next byte is the first of the range.
-    pub(super) fn continue_with(self, body: AnswerBody) {
+    pub(super) fn continue_with(self, body: AnswerBody, source: FillSource) {
         // This fails only if the other shard has stopped.
-        let _ = self.body.send(BodyAt { body, offset: self.range.start });
+        let _ = self.body.send(BodyAt { body, offset: self.range.start, source });
     }
 }
 
-/// The bytes of `range`, which starts with `first`, that may share a request with `first` across its block's end.
+/// The bytes of `part`, which starts with `first`, that may share a request with `first` across its block's end.
 #[inline]
-pub(crate) fn overhang(shard: &Shard, first: &BlockWant, range: ByteRange) -> u64 {
-    let block_bytes = shard.geometry.block_bytes;
-    // The shared request counts as a waiting client's, and a donee must cause no request.
-    let is_for_client = !first.is_own && first.requester != Requester::Donee;
-    if first.range.end == block_bytes && range.len() <= block_bytes && is_for_client {
-        range.len() - first.range.len()
+pub(super) fn overhang(shard: &Shard, first: &BlockWant, part: ByteRange) -> u64 {
+    // A donee must cause no request.
+    if first.range.end == shard.geometry.block_bytes && first.requester != Requester::Donee {
+        part.len() - first.range.len()
     } else {
         0
     }
 }
 
+/// Takes the overhang off a want that has reached its block's owner.
+#[inline]
+pub(super) fn take_overhang(shard: &Shard, want: &mut BlockWant) -> u64 {
+    let overhang = want.range.end.saturating_sub(shard.geometry.block_bytes);
+    want.range.end -= overhang;
+    overhang
+}
+
 /// Takes any overhang off a read that has reached its block's owner, and calls [`begin`] for it.
 #[inline]
 pub(crate) fn split_read(shard: &Rc<Shard>, call: &mut ReadCall) {
-    let overhang = call.want.range.end.saturating_sub(shard.geometry.block_bytes);
+    let overhang = take_overhang(shard, &mut call.want);
     if overhang > 0 {
-        call.want.range.end -= overhang;
         call.joined &= !begin(shard, &call.want, overhang);
     }
 }
 
-/// Has the overhang of `first` fetched if it is missing. Returns whether this has started the fill of the first wanted byte.
+/// Has the overhang of a read fetched if it is missing. Returns whether this has started the fill of the first wanted
+/// byte.
 pub(crate) fn begin(shard: &Rc<Shard>, first: &BlockWant, overhang: u64) -> bool {
+    let may_lead = shard.owner.lines.borrow().waiting() == 0;
+    let run = lead_or_announce(shard, first, overhang, may_lead.then(|| class_of(first.is_own)));
+    run.is_some_and(|run| run.start <= first.range.start)
+}
+
+/// Starts a request of this class for the end of `first` and its overhang, and returns its run in the first block.
+/// Without a class, or if that end needs no request, announces the overhang instead.
+pub(super) fn lead_or_announce(
+    shard: &Rc<Shard>,
+    first: &BlockWant,
+    overhang: u64,
+    class: Option<Class>,
+) -> Option<ByteRange> {
     let border = (u64::from(first.index) + 1) * shard.geometry.block_bytes;
     let beyond = ByteRange::new(border, border + overhang);
-    let Some(second) = block_want(shard, &first.mapping, &first.signer, beyond) else {
-        return false;
-    };
-    let second = BlockWant { requester: first.requester, ..second };
-    if let Some(run) = run_to_fetch(shard, first)
+    if let Some(class) = class
+        && let Some(run) = run_to_fetch(shard, first)
         && run.end == shard.geometry.block_bytes
-        && shard.owner.lines.borrow().waiting() == 0
-        && let Some(source) = source_of(shard, first)
+        && has_one_source(shard, first)
         && let Some(permit) = reserve(shard, first, run)
     {
-        shard.spawn(fill_first(Rc::clone(shard), first.clone(), permit, second, source));
-        return run.start <= first.range.start;
+        let ticket = shard.sources.fills.add(first, permit.run(), class, None);
+        shard.spawn(lead(Rc::clone(shard), first.clone(), permit, ticket, beyond));
+        return Some(run);
     }
-    prepare(shard, second);
-    false
+    prepare_part(shard, first, beyond);
+    None
 }
 
 /// The first missing run of a want, unless the cache device has it.
@@ -88,11 +106,11 @@ fn run_to_fetch(shard: &Shard, want: &BlockWant) -> Option<ByteRange> {
     (source == FillSource::Origin).then_some(run)
 }
 
-/// Who gets the request. `None` while previous owner nodes are asked first, since each may have only one of the blocks.
-fn source_of(shard: &Shard, want: &BlockWant) -> Option<FillSource> {
+/// False while previous owner nodes are asked first, since each may have only some of the blocks.
+fn has_one_source(shard: &Shard, want: &BlockWant) -> bool {
     match route(shard, want.mapping.name.as_ref().as_ref(), want.requester) {
-        Route::Owner(_) => Some(FillSource::Peer),
-        Route::Donors(donors) => donors.is_empty().then_some(FillSource::Origin),
+        Route::Owner(_) => true,
+        Route::Donors(donors) => donors.is_empty(),
     }
 }
 
@@ -103,69 +121,87 @@ fn reserve(shard: &Shard, want: &BlockWant, run: ByteRange) -> Option<FillPermit
     Some(permit)
 }
 
-async fn fill_first(
+async fn lead(
     shard: Rc<Shard>,
     want: BlockWant,
-    mut permit: FillPermit,
-    second: BlockWant,
-    source: FillSource,
+    permit: FillPermit,
+    ticket: Ticket,
+    beyond: ByteRange,
 ) {
-    let owner = shard.geometry.owner(second.mapping.home_hash, second.index);
-    let border = u64::from(second.index) * shard.geometry.block_bytes;
-    let (body, turn) = oneshot::channel();
-    let offer = AdoptCall { want: second, turn: Some(turn), next: None, source };
-    let next = match *shard.call(owner, Box::new(Call::Adopt(offer))).await {
-        Call::Adopt(AdoptCall { want, turn: None, .. }) => {
-            Some(NextFill { range: ByteRange::new(border, border + want.range.end), body })
-        }
-        _ => None,
-    };
-    let result = Ticket::for_cache(Class::Demand)
-        .scope(pin!(fetch::fetch_across(&shard, &want, &mut permit, 0, next)))
-        .await;
-    end(&shard, &want, permit, result);
+    let leader = (ticket.class() != Class::Demand)
+        .then(|| BlockWant { range: permit.run(), ..want.clone() });
+    let followers = gather(&shard, &want, leader, beyond).await;
+    fetch_and_end(&shard, &want, permit, ticket, followers).await;
 }
 
-/// Handles a [`Call::Adopt`] whose request has not been sent yet. If that request should also fetch the start of this
-/// block, takes `turn` and sets the wanted range to those bytes.
-pub(super) fn serve_offer(shard: &Rc<Shard>, offer: &mut AdoptCall) {
+/// Offers `beyond` to the owners of its blocks, until one does not need all of its bytes, and announces the rest.
+async fn gather(
+    shard: &Rc<Shard>,
+    first: &BlockWant,
+    leader: Option<BlockWant>,
+    beyond: ByteRange,
+) -> Option<Followers> {
+    let (body, mut turn) = oneshot::channel();
+    let (mut rest, mut end) = (beyond, beyond.start);
+    while end == rest.start
+        && let Some(want) = first.at(shard, rest)
+    {
+        rest.start += want.range.len();
+        let owner = shard.geometry.owner(want.mapping.home_hash, want.index);
+        let (next, next_turn) = oneshot::channel();
+        let offer = AdoptCall { want, turn: Some(turn), next: Some(next) };
+        let reply = shard.call(owner, Box::new(Call::Offer(offer, leader.clone()))).await;
+        if let Call::Offer(AdoptCall { want, turn: None, .. }, _) = *reply {
+            end += want.range.len();
+        }
+        turn = next_turn;
+    }
+    prepare_part(shard, first, rest);
+    (end > beyond.start).then(|| Followers { range: ByteRange::new(beyond.start, end), body })
+}
+
+/// Handles [`Call::Offer`]. If the request should also fetch the start of the wanted bytes, takes `turn` and sets the
+/// wanted range to that run.
+pub(crate) fn serve_offer(shard: &Rc<Shard>, offer: &mut AdoptCall, leader: Option<BlockWant>) {
     let want = offer.want.clone();
     let usage = shard.owner.stores.borrow_mut().of(want.class).usage();
+    let mut adopted = None;
     if let Some(run) = run_to_fetch(shard, &want)
-        && run.start == 0
+        && run.start == want.range.start
         && !shard.owner.lines.borrow().has(want.class, Lack::Fill)
         && has_room_ahead(&usage, want.range.len())
         && let Some(permit) = reserve(shard, &want, run)
     {
-        let turn = offer.turn.take().expect("an offer has a turn");
         offer.want.range = run;
-        shard.spawn(fill_second(Rc::clone(shard), offer.want.clone(), permit, turn, offer.source));
+        adopted = Some(permit);
     }
     begin_ahead(shard, &want);
-    if offer.turn.is_none() {
-        // The eviction policy must see a miss, whether the reader gets here just before the bytes or just after them.
-        let read = shard.owner.stores.borrow_mut().of(want.class).read(
-            want.id(),
-            want.range,
-            ReadKind::Large,
-        );
-        debug_assert!(matches!(read, Read::Filling), "the fill has not received anything yet");
+    let Some(permit) = adopted else { return };
+    if leader.is_some() {
+        shard.sources.fills.add(&want, permit.run(), Class::Speculative, leader);
     }
+    if want.is_own {
+        sizing::note_load(shard, &want, Protection::Ahead);
+    } else {
+        // The eviction policy must see a miss, whether the reader gets here just before the bytes or just after them.
+        want.expect_read(shard);
+    }
+    let links = offer.turn.take().zip(offer.next.take()).expect("an offer has both links");
+    shard.spawn(follow(Rc::clone(shard), offer.want.clone(), permit, links));
 }
 
-async fn fill_second(
+async fn follow(
     shard: Rc<Shard>,
     want: BlockWant,
     permit: FillPermit,
-    turn: oneshot::Receiver<BodyAt>,
-    source: FillSource,
+    (turn, next): (oneshot::Receiver<BodyAt>, oneshot::Sender<BodyAt>),
 ) {
     match turn.await {
-        Ok(body) => adopt::receive(&shard, &want, permit, (Some(body), None), source).await,
-        // The reader has probably failed. Any reader that wants these bytes starts a fill of its own.
+        Ok(body) => adopt::receive(&shard, &want, permit, Some(body), next).await,
+        // The reader has probably failed or left. Any reader that wants these bytes starts a fill of its own.
         Err(_) => {
             super::settle(&shard, &want, permit, FillEnd::Abandoned);
-            super::wake(&shard, want.id(), source);
+            super::wake(&shard, want.id(), FillSource::Origin);
         }
     }
 }

@@ -76,14 +76,14 @@ impl Job {
         self.check(&name)?;
         let mapping = residency::peek(&self.shard, name).await.ok_or(Skipped::Failed)?;
         let whole = ByteRange::new(0, mapping.length);
-        let mut rest = range.intersection(whole).ok_or(Skipped::Failed)?;
-        let cost_bytes = self.pay_for_missing(&mapping, rest).await?;
-        while cost_bytes > 0
-            && let Some(mut want) = fill::block_want(&self.shard, &mapping, &self.signer, rest)
+        let range = range.intersection(whole).ok_or(Skipped::Failed)?;
+        let cost_bytes = self.pay_for_missing(&mapping, range).await?;
+        if cost_bytes > 0
+            && let Some(mut first) = fill::block_want(&self.shard, &mapping, &self.signer, range)
         {
-            rest.start += want.range.len();
-            want.is_own = true;
-            fill::prepare(&self.shard, want);
+            first.is_own = true;
+            let parts = fill::ahead::parts_of(&self.shard, mapping.class, range, range.len());
+            fill::ahead::prepare_parts(&self.shard, &first, parts);
         }
         Ok(cost_bytes)
     }

@@ -129,10 +129,11 @@ impl OpenEnded {
         }
     }
 
-    /// A client's buffer may have shrunk permanently. So at most half a window counts as unread, and a full window
-    /// always moves.
+    /// A client's buffer may have shrunk permanently. So the bytes that count as unread are limited, and a full
+    /// window always moves.
     fn window_limit(&self, progress: Progress) -> u64 {
-        let taken_end_min = progress.acknowledged_end.saturating_sub(self.window.size_max() / 2);
+        let taken_end_min =
+            progress.acknowledged_end.saturating_sub(self.window.unread_bytes_max());
         self.window.limit(progress.taken_end.max(taken_end_min))
     }
 

@@ -1,9 +1,9 @@
 //! Streams a response body from the shards that own its blocks.
 //!
 //! The body is sent in pieces. Each piece is a set of leases, which keep cached bytes in memory until the send
-//! completes. While one piece is sent, the next is read from its owner, and the fills of up to [`BLOCKS_AHEAD_MAX`]
-//! further blocks run in parallel, because a single connection to S3 is slow. That window of reads is limited further
-//! in two cases:
+//! completes. While one piece is sent, the next is read from its owner, and the requests for the following
+//! [parts](fill::parts) run in parallel, because a single connection to S3 is slow. That window has [`BLOCKS_AHEAD_MAX`]
+//! blocks, and grows for a client that waits for the origin. It is limited further in two cases:
 //!
 //! - The range reaches the end of the object, so the client may not want all of it (`open_ended`).
 //! - Bytes that were fetched for this response were evicted before they could be sent (`eviction`).
@@ -28,21 +28,19 @@ use super::eviction::EvictionWatch;
 use super::head::{self, Shape};
 use super::open_ended::{self, OpenEnded, Response};
 use super::progress::{ProgressMeter, ServedBytes};
+use super::window::FAST_BLOCKS_AHEAD_MAX;
 use crate::call::{BlockWant, Call, Found, ReadAnswer, ReadCall};
 use crate::join::both_unless_failed;
 use crate::metrics::{Failure, Tier};
 use crate::object::mapping::Mapping;
-use crate::owner::fill::{self, span};
+use crate::owner::fill::parts::{BLOCKS_AHEAD_MAX, part_bytes_max};
+use crate::owner::fill::{self, ahead, span};
 use crate::prefetch;
 use crate::s3::client::{Client, SendError};
 use crate::s3::request::{Next, Request};
 use crate::shard::Shard;
 use crate::telemetry::heat_sample::OriginUse;
 use crate::telemetry::sizing;
-
-/// How many blocks are fetched ahead of the one being read. At 30 ms of latency and 100 MB/s per connection, sixteen
-/// blocks of 2 MiB give about 600 MB/s.
-pub const BLOCKS_AHEAD_MAX: u32 = 16;
 
 /// The state of one response body.
 pub(super) struct Stream<'a> {
@@ -64,6 +62,8 @@ pub(super) struct Stream<'a> {
     kind: ReadKind,
     /// The end of the bytes whose fills have been started.
     ahead_end: u64,
+    /// Whether the response has had to wait for bytes after its first part, so that its client is faster than the window.
+    is_fast: bool,
     /// The slowest tier that the response has waited for. Later bytes were read ahead from that tier, and count for it.
     tier: Tier,
     /// The bytes before this offset were looked up before `tier` became the origin.
@@ -129,6 +129,7 @@ impl<'a> Stream<'a> {
             leased: found.leases.take(),
             kind,
             ahead_end: if is_replica { bytes.end } else { bytes.start },
+            is_fast: false,
             tier,
             hits_end: bytes.start,
             is_replica,
@@ -341,6 +342,7 @@ impl<'a> Stream<'a> {
                 self.is_just_received = waited && !is_from_disk;
                 if self.is_just_received {
                     self.evictions.note_wait(asked, !joined);
+                    self.is_fast |= self.sent().len() >= part_bytes_max(block_bytes);
                 }
                 if waited && self.tier != Tier::Origin {
                     self.tier = match (is_from_disk, is_from_peer) {
@@ -400,23 +402,35 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Starts the fills for the rest of `wanted`, whose first part is `want`. If the read of `want` should fetch that
-    /// rest too, returns its length (the overhang) instead; see [`span`].
+    /// Starts the fills of those parts of `wanted` that have entered the window. `want` is the start of `wanted`. Returns
+    /// the overhang of its read; see [`span`].
     fn begin_ahead(&mut self, want: &BlockWant, wanted: ByteRange) -> u64 {
         if self.ahead_end >= wanted.end {
             return 0;
         }
-        let block_bytes = self.shard.geometry.block_bytes;
-        let block_end = (u64::from(want.index) + 1) * block_bytes;
-        let end = wanted.end.min(block_end + u64::from(BLOCKS_AHEAD_MAX) * block_bytes);
-        let start = if self.ahead_end <= wanted.start { block_end } else { self.ahead_end };
-        self.ahead_end = end;
-        let overhang =
-            if start == block_end { span::overhang(self.shard, want, wanted) } else { 0 };
-        if overhang == 0 && start < end {
-            fill::prepare_all(self.shard, &self.mapping, self.signer, ByteRange::new(start, end));
+        // What follows the first bytes of a response gets the longest parts.
+        let read_bytes = if self.ahead_end == self.start { wanted.len() } else { u64::MAX };
+        let range = ByteRange::new(self.ahead_end.max(wanted.start), wanted.end);
+        let block_end = (u64::from(want.index) + 1) * self.shard.geometry.block_bytes;
+        let parts = ahead::parts_of(self.shard, self.mapping.class, range, read_bytes)
+            .up_to(block_end + self.window_bytes());
+        self.ahead_end = parts.rest().end;
+        if range.start == wanted.start {
+            return ahead::prepare_after(self.shard, want, parts);
         }
-        overhang
+        ahead::prepare_parts(self.shard, want, parts);
+        0
+    }
+
+    /// How far to fetch beyond the block that is being read.
+    fn window_bytes(&self) -> u64 {
+        let blocks = |count: u32| u64::from(count) * self.shard.geometry.block_bytes;
+        let usual = blocks(BLOCKS_AHEAD_MAX);
+        if !self.is_fast {
+            return usual;
+        }
+        let earned = (usual + self.sent().len()).min(blocks(FAST_BLOCKS_AHEAD_MAX));
+        earned.min(ahead::spare_bytes(self.shard, self.mapping.class)).max(usual)
     }
 
     /// Drops the read-ahead that has not reached the origin, for a response that ends early.

@@ -1,7 +1,7 @@
 //! The read-ahead window of an open-ended response: how far the node may fetch. It does no I/O; `open_ended` applies
 //! it.
 //!
-//! The window starts at one block, and grows with the bytes that the client has consumed, up to 20 blocks. Beyond the
+//! The window starts at one block, and grows with the bytes that the client has consumed, up to 52 blocks. Beyond the
 //! first block, the node is therefore ahead of the client by no more than the client has consumed, and a client that
 //! disconnects has caused at most twice its bytes to be fetched. Two predictions change that rule:
 //!
@@ -11,9 +11,12 @@
 
 use nilas_base::ByteRange;
 
-use super::BLOCKS_AHEAD_MAX;
 use crate::mutation::ReadAheadMutation;
+use crate::owner::fill::parts::{BLOCKS_AHEAD_MAX, part_bytes_max};
 
+/// How many blocks are fetched ahead for a client that waits for the origin. At 30 ms of latency and 90 MB/s for each
+/// connection, twelve parts of 8 MiB give about 800 MB/s.
+pub(super) const FAST_BLOCKS_AHEAD_MAX: u32 = 48;
 /// Beyond a column chunk's end, the window restarts at a block divided by this.
 const PROBE_DIVISOR: u64 = 16;
 /// The window also covers what is sent but not yet taken. Otherwise a download would have fewer requests in flight.
@@ -87,8 +90,13 @@ impl Window {
         self.block_bytes / PROBE_DIVISOR
     }
 
-    pub(super) fn size_max(&self) -> u64 {
-        (u64::from(BLOCKS_AHEAD_MAX) + BLOCKS_IN_SOCKETS) * self.block_bytes
+    /// The most bytes that count as unread in a client's socket.
+    pub(super) fn unread_bytes_max(&self) -> u64 {
+        (u64::from(BLOCKS_AHEAD_MAX) + BLOCKS_IN_SOCKETS) * self.block_bytes / 2
+    }
+
+    fn size_max(&self) -> u64 {
+        (u64::from(FAST_BLOCKS_AHEAD_MAX) + BLOCKS_IN_SOCKETS) * self.block_bytes
     }
 
     /// The end of what may be fetched once the client has taken the bytes before `taken_end`.
@@ -97,15 +105,15 @@ impl Window {
             return self.bytes.end;
         }
         let size = taken_end.saturating_sub(self.grows_from).clamp(self.size_min, self.size_max());
-        let earned_end = stepped_end(taken_end, size, self.block_bytes);
+        let earned_end = stepped_end(taken_end, size, part_bytes_max(self.block_bytes));
         earned_end.max(self.head_start_end).min(self.expected_end())
     }
 }
 
 /// The end of a window of `size` bytes from `start`. It moves in steps of about that size, since each step is an origin
 /// request.
-pub(super) fn stepped_end(start: u64, size: u64, block_bytes: u64) -> u64 {
-    let step = block_bytes.min(1 << size.ilog2());
+pub(super) fn stepped_end(start: u64, size: u64, step_max: u64) -> u64 {
+    let step = step_max.min(1 << size.ilog2());
     (start + size) / step * step
 }
 
@@ -128,7 +136,7 @@ mod tests {
             taken in 0..100 * BLOCK,
         ) {
             let ahead = window(start).limit(start + taken).checked_sub(start + taken);
-            prop_assert!(ahead.is_some_and(|ahead| ahead > 0 && ahead <= taken.clamp(BLOCK, 20 * BLOCK)));
+            prop_assert!(ahead.is_some_and(|ahead| ahead > 0 && ahead <= taken.clamp(BLOCK, 52 * BLOCK)));
         }
 
         #[test]
