@@ -4,6 +4,7 @@
 //!
 //! `layout` computes the sizes of the areas, and `head` decides whether existing content is kept.
 
+mod clearing;
 mod direct;
 mod discard;
 mod error;
@@ -22,6 +23,7 @@ use std::fs::File as StdFile;
 use std::io::Read;
 use std::path::PathBuf;
 
+pub use clearing::{clear_further, note_uncleared};
 pub use error::{DeviceError, DeviceProblem};
 pub use head::{Content, Fresh};
 pub use layout::{SHARDS_MAX, area_budget_min};

@@ -25,6 +25,7 @@ mod replay;
 mod report;
 mod reshard;
 mod term;
+mod without_kms;
 mod writes;
 
 use crate::call::WriteId;
@@ -34,6 +35,7 @@ pub use recover::Recovered;
 pub(crate) use recover::recover;
 pub(crate) use report::report;
 pub use reshard::reshard;
+pub use without_kms::versions_without_kms;
 pub(crate) use writes::Written;
 
 use std::cell::{Cell, OnceCell, RefCell};

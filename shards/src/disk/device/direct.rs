@@ -68,7 +68,7 @@ pub(super) fn write_head(
 }
 
 /// Each copy is durable before the next is written, so that one copy is always intact.
-fn write_copies(file: &File, layout: &Layout) -> io::Result<()> {
+pub(super) fn write_copies(file: &File, layout: &Layout) -> io::Result<()> {
     let mut copy = Buffer::aligned(Superblock::COPY_BYTES, PAGE_BYTES);
     copy.extend_from_slice(&layout.encode());
     let mut back = Buffer::aligned(Superblock::COPY_BYTES, PAGE_BYTES);

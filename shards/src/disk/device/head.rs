@@ -72,11 +72,17 @@ pub(super) fn decide(
     wanted: Layout,
 ) -> Result<ContentDecision, DeviceProblem> {
     let (head, device_bytes) = read_head(file)?;
-    let fresh = |why| {
-        let (content, layout) = (Content::Fresh(why), wanted.clone());
+    let found = decode(&head);
+    let was_cleared = found.as_ref().is_ok_and(Layout::is_cleared);
+    let fresh = |why: Fresh| {
+        let (content, mut layout) = (Content::Fresh(why), wanted.clone());
+        // Formatting leaves the former records where they are.
+        if why == Fresh::New || was_cleared {
+            layout.cleared_bytes = Layout::ALL_CLEARED;
+        }
         Ok(ContentDecision { content, layout, grown_bytes: 0, is_mended: false })
     };
-    match decode(&head) {
+    match found {
         Ok(found) => match kept_or_pooled(file, plan, &found, &wanted) {
             Err(why) => fresh(why),
             Ok(_) if device_bytes < found.superblock.device_bytes => fresh(Fresh::Short),
@@ -111,7 +117,9 @@ fn kept_or_pooled(
         let kept = kept_layout(file, plan, &found.superblock, &wanted.superblock)?;
         let has_grown_fully = |kind| plan.unused_bytes(&kept, kind) == 0;
         if has_grown_fully(AreaKind::Data) && has_grown_fully(AreaKind::Metadata) {
-            return Ok(kept.into());
+            let mut layout = Layout::from(kept);
+            layout.cleared_bytes = found.cleared_bytes;
+            return Ok(layout);
         }
     }
     let (had, wanted) = (found.superblock.block_bytes, wanted.superblock.block_bytes);

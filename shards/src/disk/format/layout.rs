@@ -18,7 +18,9 @@ const POOLING_BYTES: usize = 36;
 const POOLED_AREA_BYTES: usize = 12;
 /// Areas of a pooled device at most.
 pub(crate) const POOLED_AREAS_MAX: usize =
-    (Superblock::COPY_BYTES - FIXED_BYTES - POOLING_BYTES) / POOLED_AREA_BYTES;
+    (CLEARED_PLACE - FIXED_BYTES - POOLING_BYTES) / POOLED_AREA_BYTES;
+/// The offset of [`Layout::cleared_bytes`] in a copy of the superblock.
+pub(super) const CLEARED_PLACE: usize = Superblock::COPY_BYTES - size_of::<u64>();
 /// Slots are halved until each shard has this many.
 const SLOTS_WANTED: u64 = 16;
 /// A shard keeps two segments free and writes a third.
@@ -30,6 +32,9 @@ pub(crate) const JOURNAL_BYTES: Range<u64> = (256 << 10)..(1 << 42);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
     pub superblock: Superblock,
+    /// Up to this offset, the device holds nothing that belongs only on an encrypted one. Releases that do not know
+    /// this field write 0 whenever they open the device.
+    pub(crate) cleared_bytes: u64,
     pooling: Option<Pooling>,
 }
 
@@ -68,11 +73,19 @@ enum Journals {
 impl From<Superblock> for Layout {
     /// The layout in which each shard writes the areas that the table names for it.
     fn from(superblock: Superblock) -> Layout {
-        Layout { superblock, pooling: None }
+        Layout { superblock, cleared_bytes: 0, pooling: None }
     }
 }
 
 impl Layout {
+    /// The `cleared_bytes` of a device that is cleared, however it grows.
+    pub(crate) const ALL_CLEARED: u64 = u64::MAX;
+
+    /// Whether the device holds nothing that belongs only on an encrypted one.
+    pub fn is_cleared(&self) -> bool {
+        self.cleared_bytes == Layout::ALL_CLEARED
+    }
+
     /// Whether the areas are pooled.
     pub fn is_pooled(&self) -> bool {
         self.pooling.is_some()
@@ -163,7 +176,7 @@ impl Layout {
 
     /// The same layout, pooled, so that areas can be added that belong to no shard.
     pub(crate) fn pooled(&self) -> Layout {
-        Layout { superblock: self.superblock.clone(), pooling: Some(self.pooling()) }
+        Layout { pooling: Some(self.pooling()), ..self.clone() }
     }
 
     /// The next revision, with a single journal in the data pool.
@@ -191,7 +204,7 @@ impl Layout {
 
     fn revised(&self, mut pooling: Pooling) -> Layout {
         pooling.revision += 1;
-        Layout { superblock: self.superblock.clone(), pooling: Some(pooling) }
+        Layout { pooling: Some(pooling), ..self.clone() }
     }
 
     fn pooling(&self) -> Pooling {
@@ -211,7 +224,17 @@ impl Layout {
 
     /// One copy of the superblock.
     pub fn encode(&self) -> Vec<u8> {
-        let Some(pooling) = self.pooling else { return self.superblock.encode() };
+        let mut bytes = match self.pooling {
+            Some(pooling) => self.encode_pooled(pooling),
+            None => self.superblock.encode(),
+        };
+        FieldWriter::new(&mut bytes[CLEARED_PLACE..]).u64(self.cleared_bytes);
+        seal(&mut bytes, CHECKSUM_PLACE);
+        bytes
+    }
+
+    /// Leaves the checksum to the caller.
+    fn encode_pooled(&self, pooling: Pooling) -> Vec<u8> {
         let areas = &self.superblock.areas;
         let mut bytes = Superblock { areas: areas[..1].to_vec(), ..self.superblock }.encode();
         let (state, offset, journal_bytes) = match pooling.journals {
@@ -231,7 +254,6 @@ impl Layout {
             fields.u16(area.kind.code()).u16(area.shard);
             fields.u32(segments(area.offset)).u32(segments(area.length));
         }
-        seal(&mut bytes, CHECKSUM_PLACE);
         bytes
     }
 
@@ -240,7 +262,8 @@ impl Layout {
     /// # Errors
     /// As [`Superblock::decode`].
     pub fn decode(bytes: &[u8]) -> Result<Layout, Unreadable> {
-        let layout = Superblock::decode_fields(bytes)?;
+        let mut layout = Superblock::decode_fields(bytes)?;
+        layout.cleared_bytes = FieldReader::new(&bytes[CLEARED_PLACE..]).u64();
         if !layout.superblock.is_possible() || (layout.is_pooled() && !layout.is_possible()) {
             return Err(Unreadable::Impossible);
         }
@@ -278,7 +301,8 @@ impl Layout {
                 .map(|segments| u64::from(segments) * u64::from(superblock.segment_bytes));
             superblock.areas.push(Area { kind, shard, offset, length });
         }
-        Ok(Layout { superblock, pooling: Some(Pooling { journals, shards, revision, slot_bytes }) })
+        let pooling = Some(Pooling { journals, shards, revision, slot_bytes });
+        Ok(Layout { pooling, ..Layout::from(superblock) })
     }
 
     /// Whether the slots and journals lie within their pools.

@@ -2,7 +2,7 @@
 //! twice, so that one bad page loses nothing.
 
 use super::field::{FieldReader, FieldWriter};
-use super::layout::{Layout, POOLED_KIND};
+use super::layout::{CLEARED_PLACE, Layout, POOLED_KIND};
 use super::page::{PAGE_BYTES, is_sealed, seal};
 use super::{AreaPlace, DeviceId, FORMAT_VERSION, Unreadable};
 
@@ -16,7 +16,7 @@ pub(crate) const HEAD_BYTES: u64 = 1 << 20;
 /// The offsets of the copies. They are far apart, so that one failed unit of the device cannot take
 /// both.
 const COPIES_AT: [u64; 2] = [0, HEAD_BYTES / 2];
-pub const AREAS_MAX: usize = (COPY_BYTES - FIXED_BYTES) / AREA_BYTES;
+pub const AREAS_MAX: usize = (CLEARED_PLACE - FIXED_BYTES) / AREA_BYTES;
 /// Segment sizes are powers of two, from this to [`SEGMENT_BYTES_MAX`].
 pub const SEGMENT_BYTES_MIN: u32 = 1 << 20;
 pub(crate) const SEGMENT_BYTES_MAX: u32 = 1 << 30;
@@ -56,6 +56,7 @@ pub struct Area {
 /// | 4 | bytes of a segment |
 /// | 4 | bytes of a data block |
 /// | 24 each | areas: kind, shard, version of the area's own format, zeros, offset, length |
+/// | the last 8 | bytes of the device that are [cleared](Layout::is_cleared) |
 ///
 /// The magic and version come first, so that a foreign device is recognised before any other field
 /// is used. The number of areas precedes the checksum only because it fits there.

@@ -226,7 +226,7 @@ fn install_one(
     mappings.install_unversioned(known, shard.geometry);
 }
 
-fn unversioned_mapping(learnt: &Learnt<'_>, home_hash: HomeHash) -> Mapping {
+pub(super) fn unversioned_mapping(learnt: &Learnt<'_>, home_hash: HomeHash) -> Mapping {
     Mapping {
         name: learnt.name().to_name(),
         home_hash,
