@@ -11,7 +11,7 @@ use nilas_origin::Signer;
 use nilas_service::access::{AccessDoor, Grant, Limits, Mode, Roster, SystemFolders};
 
 /// How often the file is looked at: what was withdrawn in it is believed for so long.
-pub const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a roster is made from.
 #[derive(Clone, Debug)]

@@ -3,6 +3,7 @@
 //! place. What a secret is, only the one who made it is told.
 //! The text is `document`'s, the file `place`'s, the command line `command`'s.
 
+pub(crate) mod acceptance;
 pub(crate) mod command;
 mod document;
 mod place;

@@ -19,6 +19,7 @@ use tokio::net::TcpStream;
 
 use crate::catalog::private_catalog_url;
 use crate::connect::pasteable;
+use crate::credential::acceptance::is_accepted_soon;
 use crate::credential::{CredentialsFile, NewItem};
 use crate::exit::{Exit, Failure, Report};
 use crate::output::{self, escape, json_text};
@@ -26,9 +27,6 @@ use crate::up::probe::{self, Key};
 use crate::up::variables::variable;
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
-/// The servers look at the credentials file once a second.
-const KEY_POLL_INTERVAL: Duration = Duration::from_millis(250);
-const KEY_POLLS_MAX: usize = 20;
 
 #[derive(Args)]
 pub(crate) struct ShareArguments {
@@ -116,7 +114,7 @@ impl ShareArguments {
         if catalog.starts_with("http://") && !is_internal(host) {
             warnings.push("without [tls], the key and the data are sent unencrypted".to_owned());
         }
-        if !is_accepted_soon(platform, &created.value).await {
+        if !is_accepted_soon(platform, &s3, &created.value).await {
             let path = file.path().display();
             warnings.push(format!(
                 "the key works once the servers have {path} as auth.credentials_file"
@@ -224,18 +222,4 @@ async fn check_listens(url: &str) -> Result<(), Failure> {
         )),
     }
     Ok(())
-}
-
-pub(crate) async fn is_accepted_soon(platform: &str, new: &ClientCredential) -> bool {
-    let key =
-        Key { access_key: new.access_key.clone(), secret_key: new.secret_key.expose().to_owned() };
-    // The node and nilas-query refuse what the catalog vends to a key until they have read the file too.
-    tokio::time::sleep(nilas_config::live_credentials::LOOK_INTERVAL).await;
-    for _ in 0..KEY_POLLS_MAX {
-        tokio::time::sleep(KEY_POLL_INTERVAL).await;
-        if probe::get(platform, "/catalog/v1/config", Some(&key)).await.is_ok() {
-            return true;
-        }
-    }
-    false
 }

@@ -3,11 +3,11 @@
 use nilas_config::{ClientCredential, read_credentials_file};
 use nilas_service::access::Mode;
 
+use super::acceptance::is_accepted_soon;
 use super::{CredentialsFile, NewItem};
 use crate::cli::block_on;
 use crate::exit::{Exit, Failure};
 use crate::output;
-use crate::share::is_accepted_soon;
 use crate::up::probe::Key;
 use crate::up::variables::variable;
 
@@ -44,7 +44,8 @@ fn create(file: &CredentialsFile) -> Result<ClientCredential, Failure> {
     let (access_key, mode) = (Some(ACCESS_KEY.to_owned()), Some("read_only".to_owned()));
     let mut created = file.create(&NewItem { access_key, mode, ..NewItem::default() })?;
     let platform = variable("NILAS_PLATFORM_ENDPOINT").unwrap_or_default();
-    if !block_on(async { Ok(is_accepted_soon(&platform, &created.value).await) })? {
+    let s3 = variable("AWS_ENDPOINT_URL").unwrap_or_default();
+    if !block_on(async { Ok(is_accepted_soon(&platform, &s3, &created.value).await) })? {
         created.warnings.push("the key works once the lake runs".to_owned());
     }
     created.warnings.iter().for_each(|warning| output::warn(&format!("nilas: {warning}")));
