@@ -127,6 +127,11 @@ pub(crate) fn measure(options: &LoadOptions) -> Result<Run> {
         admin: remote.admin.as_ref().map(|it| resolve(it, "--admin HOST:PORT")).transpose()?,
         admin_token: variable("NILAS_ADMIN_TOKEN"),
     };
+    if let (Some(admin), Some(_)) = (observer.admin, &observer.admin_token) {
+        let endpoint = nilas_origin::Endpoint::parse(&format!("http://{admin}"));
+        let checked = endpoint.and_then(|it| nilas_service::plain_http::check(&it));
+        checked.map_err(|cause| Error::Server { server: admin.to_string(), cause })?;
+    }
     if remote.populate {
         progress("uploading the data set");
         workload.for_each_object(&to, &requester, Operation::Put)?;

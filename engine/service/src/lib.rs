@@ -7,6 +7,7 @@ pub mod balance;
 pub mod disks;
 pub mod exposition;
 pub mod memory;
+pub mod plain_http;
 pub mod runtime;
 pub mod settings;
 pub mod sizing;

@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::{BoxFuture, FutureExt};
 use nilas_catalog::LakeClock;
-use nilas_http::AdminToken;
+use nilas_http::{AdminToken, Hints};
 use tokio::sync::OnceCell;
 
 use self::record::{Figures, Record};
@@ -38,7 +38,8 @@ pub(crate) struct Maintenance {
     tables: Result<Tables>,
     /// `None` without `platform.postgres`.
     holds: Option<Arc<dyn Holds>>,
-    admin_token: AdminToken,
+    /// Signs its requests for heat, so that they do not carry the admin token.
+    hints: Hints,
     lake_clock: Arc<LakeClock>,
     process_id: String,
     /// The name of the `[[catalog]]` entry that leads to the built-in catalog.
@@ -78,12 +79,15 @@ impl Maintenance {
             Some(catalog) => catalog.lake_clock(),
             None => Arc::new(LakeClock::new(&platform.config, platform.storage.clone())),
         };
+        let hints =
+            Hints::new(&platform.config, platform.transport.clone(), platform.clock.clone());
+        hints.sign_with(admin_token);
         Arc::new(Maintenance {
             lake_clock,
             platform: Arc::clone(platform),
             tables,
             holds,
-            admin_token,
+            hints,
             process_id: random_id(),
             catalog_name: OnceCell::new(),
             state: Mutex::default(),

@@ -64,7 +64,9 @@ class Server:
         self, method: str, target: str, body: bytes | None = None, headers: dict[str, str] | None = None, timeout: float = 0
     ) -> Iterator[http.client.HTTPResponse]:
         """A successful response, whose body has not been read."""
-        if self._is_exposed and os.environ.get("NILAS_ALLOW_HTTP") not in ("true", "1"):
+        if (allow := os.environ.get("NILAS_ALLOW_HTTP", "")) not in ("", "false", "0", "true", "1"):
+            raise NilasError(f'NILAS_ALLOW_HTTP is "{allow}"; set it to true or false', "invalid_input")
+        if self._is_exposed and allow not in ("true", "1"):
             problem = f"the secret key or token would reach {self._url.hostname} in plain text"
             raise NilasError(f"{problem}; use an https:// endpoint, or set NILAS_ALLOW_HTTP=true", "invalid_input")
         headers = {**HEADERS, "Authorization": self._authorization(), **(headers or {})}

@@ -110,7 +110,11 @@ export class Server {
   async open(method, target, { body, headers, timeout = this.#timeout, signal }) {
     const isSecure = this.#url.protocol === "https:";
     const { hostname } = this.#url;
-    if (!isSecure && !LOOPBACK.test(hostname) && !["true", "1"].includes(process.env.NILAS_ALLOW_HTTP ?? "")) {
+    const allow = process.env.NILAS_ALLOW_HTTP ?? "";
+    if (!["", "false", "0", "true", "1"].includes(allow)) {
+      throw new NilasError(`NILAS_ALLOW_HTTP is "${allow}"; set it to true or false`, "invalid_input");
+    }
+    if (!isSecure && !LOOPBACK.test(hostname) && !["true", "1"].includes(allow)) {
       const problem = `the secret key or token would reach ${hostname} in plain text`;
       throw new NilasError(`${problem}; use an https:// endpoint, or set NILAS_ALLOW_HTTP=true`, "invalid_input");
     }

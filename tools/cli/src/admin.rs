@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use crate::exit::{Exit, Failure};
 use crate::output::escape;
+use crate::plain_http;
 use crate::up::variables::variable;
 
 #[cfg(test)]
@@ -244,7 +245,13 @@ impl AdminPort {
         self.check_status(self.respond(path, body).await?)
     }
 
+    /// Fails if the token may not be sent to this port. A generated token never leaves its machine.
+    pub(crate) fn check_transport(&self) -> Result<(), Failure> {
+        if self.token.is_some() { plain_http::check(&self.endpoint) } else { Ok(()) }
+    }
+
     async fn respond(&self, path: &str, body: Option<&Value>) -> Result<Response<String>, Failure> {
+        self.check_transport()?;
         let host = self.host();
         self.exchange(path, body).await.map_err(|cause| {
             Exit::Unreachable.because(format!(

@@ -75,7 +75,7 @@ enum Command {
     #[command(subcommand)]
     Catalog(CatalogCommand),
     /// Show health, cache usage, hit ratio and origin savings
-    #[command(after_help = examples(&["status", "status --admin http://node-0:9001,http://node-1:9001"]))]
+    #[command(after_help = examples(&["status", "status --admin https://node-0:9001,https://node-1:9001"]))]
     Status(StatusArguments),
     /// Watch request rates, latencies and the hottest tables and keys
     #[command(after_help = examples(&["top", "top --interval 5s --count 1 --json"]))]

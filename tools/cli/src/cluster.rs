@@ -21,7 +21,7 @@ pub(crate) mod tests;
 #[derive(Subcommand)]
 pub(crate) enum ClusterCommand {
     /// List the members with their state, weight, share of keys and lag
-    #[command(after_help = examples(&["cluster status", "cluster status --admin http://node-1:9001 --json"]))]
+    #[command(after_help = examples(&["cluster status", "cluster status --admin https://node-1:9001 --json"]))]
     Status(NodeArguments),
     /// Rank the members for a key; the first is its owner
     #[command(after_help = examples(&["cluster locate lake/events/a.parquet", "cluster locate s3://lake/events/a.parquet"]))]
@@ -31,7 +31,7 @@ pub(crate) enum ClusterCommand {
     /// Drains the node that --admin names. It fails /readyz, serves its cache to the new
     /// owners for cluster.warm_window and then exits. With write-back, it also waits until
     /// nothing depends on its store. Only a restart undoes a drain.
-    #[command(verbatim_doc_comment, after_help = examples(&["cluster drain --admin http://node-2:9001"]))]
+    #[command(verbatim_doc_comment, after_help = examples(&["cluster drain --admin https://node-2:9001"]))]
     Drain(NodeArguments),
 }
 

@@ -128,6 +128,9 @@ impl DoctorArguments {
         }
         let node = |if_tls| match running.as_ref().and_then(|_| admin_port(config, timeout)) {
             Some(_) if config.server.admin_uses_tls => Err(if_tls),
+            Some(port) if port.check_transport().is_err() => {
+                Err("the admin token would be sent in plain text; set NILAS_ALLOW_HTTP=true")
+            }
             port => port.ok_or("no node responds at server.admin"),
         };
         if let Some(cluster) = &config.cluster {
@@ -164,12 +167,13 @@ fn config_warning(ConfigWarning { problem, cure }: &ConfigWarning) -> Check {
 
 /// The configuration of the node that listens at `server.admin`.
 async fn running_node(config: &Config, timeout: Duration) -> Option<Value> {
-    if config.server.admin_uses_tls {
-        // Its certificate is not for this address, so a listener is assumed to be the node.
+    let port = admin_port(config, timeout)?;
+    if config.server.admin_uses_tls || port.check_transport().is_err() {
+        // Its certificate is not for this address, or it may not get the token. So a listener is assumed to be the node.
         let listener = std::net::TcpStream::connect_timeout(&config.server.admin, timeout);
         return listener.ok().map(|_| config.effective_json());
     }
-    admin_port(config, timeout)?.page("/admin/config").await.ok()
+    port.page("/admin/config").await.ok()
 }
 
 fn admin_port(config: &Config, timeout: Duration) -> Option<AdminPort> {

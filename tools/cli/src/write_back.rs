@@ -34,7 +34,7 @@ pub(crate) enum WriteBackCommand {
     #[command(verbatim_doc_comment, after_help = examples(&["write-back enable lake/warehouse/", "write-back enable lake --tolerate 1 --geometry 4,2,5"]))]
     Enable(EnableArguments),
     /// Show the policies, the backlog, the stores and any problems
-    #[command(after_help = examples(&["write-back status", "write-back status --admin http://node-1:9001 --json"]))]
+    #[command(after_help = examples(&["write-back status", "write-back status --admin https://node-1:9001 --json"]))]
     Status(NodeArguments),
     /// Wait until the origin has all earlier writes; write-back stays on
     #[command(after_help = examples(&["write-back flush", "write-back flush lake/warehouse/sales/"]))]

@@ -83,6 +83,10 @@ spec:
           {{- if $clusterSecret }}{{ $env = include "nilas.clusterEnv" . | fromYamlArray | concat $env }}{{ end }}
           {{- range $env }}{{ if eq .name "REGISTRY_AUTH_FILE" }}{{ $registrySecret = "" }}{{ end }}{{ end }}
           {{- if $registrySecret }}{{ $env = dict "name" "REGISTRY_AUTH_FILE" "value" "/etc/nilas/registry/.dockerconfigjson" | list | concat $env }}{{ end }}
+          {{- /* The platform sends the admin token to the nodes, to stream its databases' WAL. */}}
+          {{- if and $startsPods (include "nilas.streamsWal" .) (eq $scheme "http") (not (toJson $env | contains "NILAS_ALLOW_HTTP")) }}
+          {{- $env = dict "name" "NILAS_ALLOW_HTTP" "value" "true" | list | concat $env }}
+          {{- end }}
           env: {{ $env | default list | toJson }}
           resources: {{ toJson $values.resources }}
           terminationMessagePolicy: FallbackToLogsOnError

@@ -87,6 +87,9 @@ impl QueryProcess {
 
     async fn fetch(&self) -> Result<String, Cause> {
         let endpoint = Endpoint::parse(&self.url())?;
+        if self.token.is_some() {
+            nilas_service::plain_http::check(&endpoint)?;
+        }
         let stream = TcpStream::connect((endpoint.host(), endpoint.port())).await?;
         match &self.certificate {
             Some(path) => self.get(&endpoint, certificate::connect(stream, path).await?).await,

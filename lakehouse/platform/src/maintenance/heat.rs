@@ -4,10 +4,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::Request;
-use http::header::AUTHORIZATION;
-use nilas_http::node_token;
 use serde::Deserialize;
 
 use super::Maintenance;
@@ -34,15 +30,8 @@ pub(super) async fn by_table(maintenance: &Maintenance) -> BTreeMap<TableName, u
 }
 
 async fn fetch(maintenance: &Maintenance) -> Option<BTreeMap<TableName, u64>> {
-    let platform = &maintenance.platform;
-    let url = format!("{}/admin/heat?limit={TABLES_MAX}", platform.node_admin_url());
-    let mut request = Request::get(url);
-    if let Some(token) = node_token(&maintenance.admin_token, platform.config.server.admin).await {
-        request = request.header(AUTHORIZATION, format!("Bearer {}", token.expose()));
-    }
-    let request = request.body(Bytes::new().into()).ok()?;
-    let response = platform.transport.clone().send(request).await.ok()?;
-    let page: Page = serde_json::from_slice(&response.into_body().bytes().await.ok()?).ok()?;
+    let report = maintenance.hints.heat(&format!("limit={TABLES_MAX}")).await?;
+    let page: Page = serde_json::from_value(report).ok()?;
     let tables = maintenance.tables().ok()?;
     // The node quotes names with backticks.
     let entry =

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use clap::{Args, ValueHint};
 use nilas_config::Config;
-use nilas_origin::{CredentialSource, DEFAULT_REGION, Endpoint, OriginSettings};
+use nilas_origin::{CredentialSource, DEFAULT_REGION, OriginSettings};
+use nilas_service::plain_http;
 
 use super::probe::{self, Attempt, Key};
 use super::running::Running;
@@ -17,7 +18,6 @@ use super::{DEFAULT_DIRECTORY, programs};
 use crate::admin::parse_duration;
 use crate::exit::{Exit, Failure, Report};
 use crate::output::{self, json_text};
-use crate::plain_http;
 
 /// Tells the access keys that `nilas up` generates from those of an object store.
 pub(super) const ACCESS_KEY_PREFIX: &str = "NILASUP";
@@ -106,8 +106,7 @@ fn exported(running: &Running) -> BTreeMap<&str, &str> {
     ];
     let file = running.credentials_file.as_deref().map(|path| ("NILAS_CREDENTIALS_FILE", path));
     // The address is this machine's own, which `--listen` or the configuration has chosen.
-    let is_plain = |url: &String| Endpoint::parse(url).is_ok_and(|it| it.is_remote_http());
-    let allow = [&urls.sql, &urls.platform].into_iter().any(is_plain);
+    let allow = endpoints.iter().any(|(_, url)| plain_http::is_remote(url));
     let allow = allow.then_some((plain_http::ALLOW_VARIABLE, "true"));
     AWS_VARIABLES.into_iter().zip(aws).chain(endpoints).chain(file).chain(allow).collect()
 }

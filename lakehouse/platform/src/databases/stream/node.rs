@@ -10,7 +10,8 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Method, Request, Response, StatusCode};
 use nilas_base::{Clock, Monotonic};
 use nilas_http::{AdminToken, Transport, node_token};
-use nilas_origin::rules;
+use nilas_origin::{Endpoint, rules};
+use nilas_service::plain_http;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -156,6 +157,11 @@ impl Node {
         path: &str,
         body: Option<Value>,
     ) -> Result<Response<Bytes>> {
+        Endpoint::parse(&self.url).and_then(|it| plain_http::check(&it)).map_err(|cause| {
+            ErrorKind::Unavailable.error(format!(
+                "nilas-platform cannot use the node's admin port without tls.admin: {cause}"
+            ))
+        })?;
         let mut request = Request::builder()
             .method(method)
             .uri(format!("{}/admin/wal{path}", self.url))

@@ -9,8 +9,9 @@ use futures::future::try_join_all;
 use http::Uri;
 use nilas_base::UnixMillis;
 use nilas_launcher::sandbox::{Mount, Spec};
-use nilas_origin::{Endpoint, SigningKey};
+use nilas_origin::SigningKey;
 use nilas_service::access::{Mode, PrefixGrant, ScopedSession, bearer_string};
+use nilas_service::plain_http;
 
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::record::{Folder, Network, Placement, Record};
@@ -64,8 +65,8 @@ impl Access {
             destinations.extend(host_and_port(url));
         }
         // The operator has chosen these endpoints, and a program has no others.
-        if [&sql_url, &platform_url].into_iter().any(|url| is_remote_http(url)) {
-            variables.insert("NILAS_ALLOW_HTTP".to_owned(), "true".to_owned());
+        if plain_http::is_remote(&sql_url) || plain_http::is_remote(&platform_url) {
+            variables.insert(plain_http::ALLOW_VARIABLE.to_owned(), "true".to_owned());
         }
         destinations.extend(record.grants.hosts.iter().map(|host| (host.name.clone(), host.port)));
         let mut secrets = vec![bearer_string(key), key.secret_key.clone()];
@@ -209,10 +210,6 @@ pub(super) fn share_file(spec: &mut Spec, path: &str) -> Option<String> {
     let path = Path::new(path).canonicalize().ok().filter(|path| path.is_file())?;
     spec.mounts.push(Mount::read_only(&path, &path));
     Some(path.display().to_string())
-}
-
-fn is_remote_http(url: &str) -> bool {
-    Endpoint::parse(url).is_ok_and(|endpoint| endpoint.is_remote_http())
 }
 
 pub(crate) fn host_and_port(url: &str) -> Option<(String, u16)> {

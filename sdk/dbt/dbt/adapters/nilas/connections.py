@@ -47,7 +47,9 @@ class NilasCredentials(Credentials):
         if not self.endpoint.startswith(("http://", "https://")):
             raise DbtConfigError(f"the endpoint {self.endpoint} must start with http:// or https://")
         host = urllib.parse.urlsplit(self.endpoint).hostname or ""
-        if self.endpoint.startswith("http://") and not _is_loopback(host) and os.environ.get("NILAS_ALLOW_HTTP") not in ("true", "1"):
+        if (allow := os.environ.get("NILAS_ALLOW_HTTP", "")) not in ("", "false", "0", "true", "1"):
+            raise DbtConfigError(f'NILAS_ALLOW_HTTP is "{allow}"; set it to true or false')
+        if self.endpoint.startswith("http://") and not _is_loopback(host) and allow not in ("true", "1"):
             problem = f"the secret key or token would reach {host} in plain text"
             raise DbtConfigError(f"{problem}; use an https:// endpoint, or set NILAS_ALLOW_HTTP=true")
         if self.token and not self.access_key:
