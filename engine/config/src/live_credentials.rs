@@ -68,10 +68,9 @@ impl CredentialSource {
         };
         let (access_key, secret_key) = (credential.access_key.clone(), &credential.secret_key);
         let scope = &credential.scope;
-        let is_unrestricted = scope.covers_every_bucket() && scope.covers_every_key();
         // The platform's own key may be limited to its lake.
         let is_system_admin = scope.mode == Mode::Admin
-            && (is_unrestricted || self.platform_key.as_ref() == Some(&access_key));
+            && (scope.is_unrestricted() || self.platform_key.as_ref() == Some(&access_key));
         let protected = match is_system_admin {
             true => SystemFolders::default(),
             false => self.system_folders.within_reach_of(scope),

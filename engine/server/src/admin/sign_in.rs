@@ -50,9 +50,7 @@ pub(super) fn refusal(state: &AdminState, holder: &Holder) -> Option<Response> {
 fn is_unrestricted_admin(state: &AdminState, access_key: &str) -> bool {
     let Some(roster) = state.access.get().map(|access| access.roster()) else { return false };
     let grant = roster.grants().iter().find(|grant| grant.access_key == access_key);
-    grant.map(|grant| &grant.scope).is_some_and(|scope| {
-        scope.mode == Mode::Admin && scope.covers_every_bucket() && scope.covers_every_key()
-    })
+    grant.is_some_and(|it| it.scope.mode == Mode::Admin && it.scope.is_unrestricted())
 }
 
 fn secret(state: &AdminState, holder: &Holder) -> Option<Secret> {

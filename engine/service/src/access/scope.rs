@@ -69,6 +69,11 @@ impl Scope {
         self.admits_object(key.unwrap_or_default())
     }
 
+    /// Whether it covers every key of every bucket.
+    pub fn is_unrestricted(&self) -> bool {
+        self.covers_every_bucket() && self.covers_every_key()
+    }
+
     /// Whether it covers every key of the buckets that it covers.
     pub fn covers_every_key(&self) -> bool {
         self.prefixes.is_empty()
@@ -95,7 +100,7 @@ impl Scope {
 
     /// The objects that a write reads.
     fn admits_sources(&self, head: &RequestHead<'_>) -> Result<(), S3Error> {
-        if self.buckets.is_empty() && self.prefixes.is_empty() {
+        if self.is_unrestricted() {
             return Ok(());
         }
         for source in head.headers_named("x-amz-copy-source") {
@@ -123,7 +128,7 @@ impl Scope {
 
     /// Whether it covers all keys that start with `key`.
     pub(super) fn admits_key(&self, key: &str) -> Result<(), S3Error> {
-        if self.prefixes.is_empty() && self.buckets.is_empty() {
+        if self.is_unrestricted() {
             return Ok(());
         }
         let covers = |key: &str| {

@@ -35,7 +35,7 @@ impl NodeKey {
 
     /// Whether it covers every key of every bucket. Scoped credentials never do.
     pub fn is_unrestricted(&self) -> bool {
-        self.grant.scope.covers_every_bucket() && self.grant.scope.covers_every_key()
+        self.grant.scope.is_unrestricted()
     }
 
     /// Whether it may use all system objects: an unrestricted `admin` key, or the platform's own.
