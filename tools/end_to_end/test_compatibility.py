@@ -70,6 +70,7 @@ CHANGED_DEFAULTS = {
     "cache.table_checks": ("vended", "none"),
     "catalog.proxy_ttl": ("5s", "0s"),
     "heat.prefetch": ("compactions", "on"),
+    "platform.sandbox": ("required", "auto"),
     "query.table_ttl": ("30s", "0s"),
 }
 

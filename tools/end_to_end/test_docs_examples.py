@@ -10,7 +10,6 @@ from lakehouse.docs import page
 from lakehouse.docs.runner import TUTORIAL
 from lakehouse.docs.sandbox import SEARCH_PATH, sandbox
 from lakehouse.matrix import install
-from lakehouse.up import ANY_SANDBOX
 
 # Generated from templates with placeholders, which the client tests fill in and run.
 CLIENTS = "docs/CLIENTS.md"
@@ -101,7 +100,8 @@ def test_the_examples_work_as_pasted(name, request, tmp_path):
     for need in {block.markers["needs"] for block in blocks if "needs" in block.markers}:
         variables |= variables_for(need, tmp_path)
     if any("nilas up" in block.code for block in blocks):
-        variables |= ANY_SANDBOX
+        # runc need not work within the examples' namespaces.
+        variables["NILAS_PLATFORM_SANDBOX"] = "off"
     has_node = not any("nilas up" in block.code or "& node=$!" in block.code for block in blocks)
     result = request.getfixturevalue("run_page")(text=text, variables=variables, has_node=has_node)
     assert not result["errors"], "\n".join([name, *result["errors"]])

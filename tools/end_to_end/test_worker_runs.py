@@ -11,8 +11,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from lakehouse import packages, postgres, programs, runs, up
+from lakehouse import packages, programs, runs, up
 from lakehouse.cluster import wait_until
+from lakehouse.compatibility import lake as recorded_lake
 from lakehouse.node import quiet_environment
 from lakehouse.recorder import BINARIES
 from lakehouse.runs import after_edit, output, python, run_once, shell
@@ -209,19 +210,19 @@ def test_code_that_is_no_longer_used_leaves_the_cache_and_returns(workers: Worke
     assert runs.finished(workers, workers.start_run(name)).printed() == ["here"]
 
 
-def test_without_a_working_runc_only_a_required_sandbox_stops_the_start(
+def test_without_a_working_runc_required_stops_the_start_and_off_runs_workers(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, table: str
 ) -> None:
     (tmp_path / "runc").write_text("#!/bin/sh\necho no namespaces here >&2; exit 1\n")
     (tmp_path / "runc").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
-    with Workers(tmp_path / "lake") as workers:
+    with Workers(tmp_path / "lake", {"platform.sandbox": "off"}) as workers:
         command = [BINARIES / "nilas-platform", workers.folder / "nilas.toml", "--platform.sandbox=required"]
         command += ["--platform.listen=127.0.0.1:0", f"--platform.path={tmp_path}"]
         refused = subprocess.run(command, env=quiet_environment(), capture_output=True, text=True, check=False)
-        assert refused.returncode and "required, but no sandbox can be started (no namespaces here)" in refused.stderr
+        assert refused.returncode and "no sandbox can be started (no namespaces here)" in refused.stderr
         report = workers.call("GET", "/v1/sandbox")
-        assert not report["isolated"] and "no namespaces here" in report["warnings"][0]
+        assert not report["isolated"] and "platform.sandbox is off" in report["warnings"][0]
         run_once(workers, python("ctx.outputs['rows'].append({'id': 1})"), output(table)).printed()
         assert workers.sql(f"SELECT id FROM {table}") == [[1]]
         workers.start_run(runs.deploy(workers, shell("sleep 600 & wait")))
@@ -232,12 +233,19 @@ def test_without_a_working_runc_only_a_required_sandbox_stops_the_start(
         wait_until(lambda: not started.keys() & up.processes().keys(), lambda: started)
 
 
-def test_a_lake_without_a_working_runc_serves_sql_and_refuses_workers(tmp_path: pathlib.Path) -> None:
+def test_a_lake_of_release_0_3_0_without_a_working_runc_serves_sql_and_refuses_workers(
+    tmp_path: pathlib.Path, recorded_postgres: None
+) -> None:
     (tmp_path / "runc").write_text("#!/bin/sh\necho no namespaces here >&2; exit 1\n")
     (tmp_path / "runc").chmod(0o755)
-    postgres.binaries()
-    with up.Up(tmp_path / "lake", variables={"PATH": f"{tmp_path}:{os.environ['PATH']}"}, needs_sandbox=True) as lake:
-        lake.sql("CREATE SCHEMA shop")
-        lake.nilas("init", tmp_path / "orders")
-        refusal = lake.nilas("deploy", tmp_path / "orders", status=2).stderr
-        assert "no sandbox can be started" in refusal and "set platform.sandbox to auto" in refusal
+    directory = recorded_lake.unpack(pathlib.Path(__file__).with_name("released") / "cf79242e", tmp_path)
+    assert '\nsandbox = "auto"' in (directory / "nilas.toml").read_text()
+    with up.Up(directory, variables={"PATH": f"{tmp_path}:{os.environ['PATH']}"}, needs_sandbox=True) as lake:
+        assert lake.sql("SELECT * FROM shop.orders")
+        (tmp_path / "worker").mkdir()
+        (tmp_path / "worker/deployment.toml").write_text('name = "refused"\nkind = "worker"\nmain = "main.py"\n')
+        (tmp_path / "worker/main.py").write_text("")
+        refusal = lake.nilas("deploy", tmp_path / "worker", status=2).stderr
+        diagnosis = lake.nilas("doctor", "--json", directory, status=None).stdout
+        for text in (refusal, diagnosis):
+            assert "no sandbox can be started (no namespaces here)" in text and "set platform.sandbox to off" in text

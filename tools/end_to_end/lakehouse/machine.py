@@ -6,7 +6,7 @@ import pathlib
 import resource
 import subprocess
 
-from .programs import Missing
+from .programs import Missing, which
 
 NEEDS_ROOT = "needs root: run the tests as root, for example in a virtual machine"
 # With the usual limits, all processes of a user together have rings for 50 shards and pipes for 64.
@@ -21,9 +21,14 @@ def require_root() -> None:
 
 def require_namespaces() -> None:
     """An ordinary user gets the other kinds inside a user namespace."""
-    if os.geteuid() != 0 and not _has_user_namespaces():
+    if os.geteuid() != 0 and not _can_unshare(True):
         settings = "user.max_user_namespaces, and on Ubuntu kernel.apparmor_restrict_unprivileged_userns"
         raise Missing(f"needs user namespaces: allow them with sysctl ({settings})")
+
+
+def sandbox_mode() -> str:
+    """The value of `platform.sandbox` with which deployments run here: in a sandbox if the machine can create one."""
+    return "auto" if which("runc") and _can_unshare(os.geteuid() != 0) else "off"
 
 
 def require_tracing() -> None:
@@ -42,8 +47,8 @@ def require_shards(count: int) -> None:
 
 
 @functools.cache
-def _has_user_namespaces() -> bool:
-    command = ["unshare", "--map-root-user", "--net", "--pid", "--fork", "--mount-proc", "true"]
+def _can_unshare(in_user_namespace: bool) -> bool:
+    command = ["unshare", *["--map-root-user"] * in_user_namespace, "--net", "--pid", "--fork", "--mount-proc", "true"]
     return subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 

@@ -11,7 +11,7 @@ import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Self
 
-from . import cli
+from . import cli, machine
 from .process import Child
 from .recorder import REPOSITORY
 
@@ -20,8 +20,6 @@ SERVERS = ("nilas-server", "nilas-query", "nilas-platform")
 LISTENERS = ("SERVER_LISTEN", "SERVER_ADMIN", "QUERY_LISTEN", "PLATFORM_LISTEN", "PLATFORM_GATEWAY_LISTEN", "PLATFORM_POSTGRES_LISTEN")
 # Maintenance would change the snapshots, files and requests that a slow test counts.
 NO_MAINTENANCE = {"NILAS_PLATFORM_MAINTENANCE": "false"}
-# Workers and databases then also run on a machine that cannot create sandboxes.
-ANY_SANDBOX = {"NILAS_PLATFORM_SANDBOX": "auto"}
 # The same as --port 0, for commands that must run as they are written.
 FREE_PORTS = {f"NILAS_{key}": "127.0.0.1:0" for key in LISTENERS}
 
@@ -31,7 +29,7 @@ class Up:
 
     `info` is the line of `--json`, and `variables` afterwards is a whole environment for clients.
     Maintenance is off unless `variables` turn it on, or `as_configured` leaves that to the directory.
-    Deployments do without a sandbox where there is none, unless `needs_sandbox` keeps the product's default.
+    Deployments do without a sandbox where there is none, unless `needs_sandbox` leaves that to the directory.
     """
 
     def __init__(
@@ -48,7 +46,7 @@ class Up:
         self._log = tempfile.NamedTemporaryFile(prefix="nilas-up-")  # noqa: SIM115
         command = [*prefix, program, "up", "--json", directory, *flags, "--port=0"]
         environment = cli.environment() | (NO_MAINTENANCE if program == cli.NILAS and not as_configured else {})
-        environment |= ({} if needs_sandbox else ANY_SANDBOX) | dict(variables or {})
+        environment |= ({} if needs_sandbox else {"NILAS_PLATFORM_SANDBOX": machine.sandbox_mode()}) | dict(variables or {})
         self.child = Child("nilas up", command, self._log.name, environment, ready=self._announcement)
         self.info = self._announcement()
         self.variables = cli.environment() | cli.nilas_json("env", directory, command=[program])

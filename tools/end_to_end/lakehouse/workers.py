@@ -64,7 +64,7 @@ class Workers(Lake):
             "platform.postgres": f"postgresql://postgres@127.0.0.1:{server.port}/postgres" if server else "managed",
             "platform.path": str(self.path),
             "platform.secrets_path": str(self.secrets),
-            "platform.sandbox": "auto",
+            "platform.sandbox": machine.sandbox_mode(),
         }
         settings |= keys or {}
         is_first_start = settings["platform.postgres"] == "managed" and not self.path.exists()

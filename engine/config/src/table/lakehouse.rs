@@ -130,10 +130,10 @@ section! {
             "A directory with one file for each secret that a deployment may name.");
         runs_max: usize = key(Kind::Count { min: 1, max: 10_000 }, Some("8"),
             "Jobs that this process runs at a time.");
-        sandbox: SandboxMode = key(SandboxMode::KIND, Some("required"),
-            "required: run workers only in a sandbox. auto: use one if the machine allows it. off: run workers as plain \
-             child processes, which can read this process's files. If you set required yourself, a platform that can \
-             start neither sandboxes nor Pods does not start.");
+        sandbox: SandboxMode = key(SandboxMode::KIND, Some("auto"),
+            "auto: run workers only in a sandbox, and refuse them if the machine has none. required: the same, but a \
+             platform that can start neither sandboxes nor Pods does not start. off: run workers as plain child \
+             processes, which can read this process's files.");
         gateway_listen: SocketAddr = key(Kind::Address, Some("127.0.0.1:9005"),
             "Address on which containers are served, by the first label of the host name, with the settings of [tls].");
         postgres_listen: SocketAddr = key(Kind::Address, Some("127.0.0.1:9006"),
@@ -167,7 +167,6 @@ section! {
         query: String = url_or_listener(settings, platform::query, query::listen);
         /// The node's URL for the catalog's clients, without a trailing slash.
         s3_endpoint: Option<String> = url(settings, platform::s3_endpoint);
-        sandbox_is_set: bool = settings.is_set(platform::sandbox);
         gateway_listen_is_set: bool = settings.is_set(platform::gateway_listen);
         postgres_listen_is_set: bool = settings.is_set(platform::postgres_listen);
         /// The bound on all reservations of memory, in bytes.
@@ -180,8 +179,9 @@ section! {
 /// Whether workers run in a sandbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SandboxMode {
+    /// They do, and the platform does not start if nothing could run.
     Required,
-    /// If the machine allows it.
+    /// They do, and are refused on a machine without sandboxes.
     Auto,
     Off,
 }

@@ -77,7 +77,7 @@ impl Runner {
 
     /// Fails if nothing may run on this machine.
     pub(crate) async fn check_local(&self) -> Result<(), String> {
-        self.machine.check().await
+        self.machine.launcher().await.map(drop)
     }
 
     async fn runtimes(&self) -> &Runtimes {

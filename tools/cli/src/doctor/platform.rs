@@ -180,15 +180,22 @@ async fn sandbox(url: &str, key: &Key) -> Vec<Check> {
         Ok(status) => status,
         Err(cause) => return vec![Check::skipped("sandbox", &cause)],
     };
-    let cure = "Correct that and restart nilas-platform, or deploy only code that you trust.";
-    let checks: Vec<Check> = list(&status["warnings"])
-        .map(|it| warning("sandbox", &text(it), "Workers cannot be fully confined.", cure))
-        .collect();
-    match (checks.is_empty(), status["isolated"] == true) {
-        (false, _) => checks,
-        (true, true) => vec![Check::new("sandbox", None, "workers are isolated".to_owned())],
-        (true, false) => vec![Check::skipped("sandbox", "platform.sandbox is off")],
+    let consequence = if status["isolated"] == true {
+        "One worker can take the memory and processors of all others."
+    } else {
+        "Code that runs without a sandbox can read the platform's keys, and so all data."
+    };
+    let found = |message: String| {
+        let (cause, remedy) =
+            message.rsplit_once("; ").unwrap_or((message.as_str(), "see its log"));
+        let cure = format!("To change that, {remedy}. Then restart nilas-platform.");
+        warning("sandbox", cause, consequence, &cure)
+    };
+    let mut checks: Vec<Check> = list(&status["warnings"]).map(text).map(found).collect();
+    if checks.is_empty() {
+        checks.push(Check::new("sandbox", None, "workers are isolated".to_owned()));
     }
+    checks
 }
 
 /// Reports each container or database that has failed. It wakes none.

@@ -85,7 +85,7 @@ catalog = true
 postgres = "managed"
 path = "platform"
 secrets_path = "secrets"
-# sandbox = "auto"  # runs workers even without a sandbox, where they can read this file and the secrets
+# sandbox = "off"  # runs workers without a sandbox, where they can read this file and the secrets
 
 [[catalog]]
 name = "lake"

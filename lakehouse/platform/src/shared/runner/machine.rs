@@ -19,7 +19,7 @@ const UNCONFINED: &str =
     "workers run without a sandbox, and can use the network and all files of the platform's user";
 const REMEDY: &str = "install runc, and run the platform as root or allow user namespaces";
 const WAIVER: &str =
-    "set platform.sandbox to auto, which lets workers and their packages read the platform's keys";
+    "set platform.sandbox to off, which lets workers and their packages read the platform's keys";
 const UNLIMITED: &str = "the memory, CPU and processes of workers are not limited, because the \
     platform cannot create cgroups; run it as root, or run nilas-platform as the only process of a \
     systemd unit with Delegate=yes";
@@ -34,7 +34,7 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// Fails only if the operator has set `required`, and nothing could run. By default, a machine without sandboxes still
+    /// Fails only if the mode is `required`, and nothing could run. By default, a machine without sandboxes still
     /// serves the catalog, and refuses deployments.
     pub(super) async fn new(platform: &Platform, directory: &Path) -> Result<Arc<Self>, String> {
         let plain = Launcher::new(directory)
@@ -42,8 +42,8 @@ impl Machine {
         let mode = platform.settings.sandbox;
         let private_paths = private_paths(&platform.config.settings);
         let machine = Arc::new(Self { mode, plain, isolated: OnceCell::new(), private_paths });
-        if platform.settings.sandbox_is_set && platform.settings.kubernetes_namespace.is_none() {
-            machine.check().await?;
+        if mode == SandboxMode::Required && platform.settings.kubernetes_namespace.is_none() {
+            machine.launcher().await?;
         }
         let reporting = Arc::clone(&machine);
         tokio::spawn(async move {
@@ -54,42 +54,36 @@ impl Machine {
         Ok(machine)
     }
 
-    /// Fails if a sandbox is required and there is none.
-    pub(super) async fn check(&self) -> Result<(), String> {
-        if self.mode != SandboxMode::Required {
-            return Ok(());
-        }
-        match self.isolated().await {
-            Ok(_) => Ok(()),
-            Err(cause) => Err(format!(
-                "platform.sandbox is required, but no sandbox can be started ({cause}); {REMEDY}, \
-                 or use the placement kubernetes, or {WAIVER}; then restart the platform"
-            )),
-        }
-    }
-
+    /// Fails if there is no sandbox, unless the operator has chosen to do without.
     pub(super) async fn launcher(&self) -> Result<&Launcher, String> {
-        self.check().await?;
-        match self.mode {
-            SandboxMode::Off => Ok(&self.plain),
-            _ => Ok(self.isolated().await.as_ref().unwrap_or(&self.plain)),
+        if self.mode == SandboxMode::Off {
+            return Ok(&self.plain);
         }
+        self.isolated().await.as_ref().map_err(|cause| {
+            format!(
+                "no sandbox can be started ({cause}); {REMEDY}, or use the placement kubernetes, or \
+                 {WAIVER}; then restart the platform"
+            )
+        })
     }
 
     async fn isolated(&self) -> &Result<Launcher, String> {
         self.isolated.get_or_init(|| self.plain.isolated()).await
     }
 
+    /// The remedy follows the last semicolon, where `nilas doctor` looks for it.
     async fn warning(&self) -> Option<String> {
         if self.mode == SandboxMode::Off {
-            return Some(format!("{UNCONFINED}, because platform.sandbox is off"));
+            return Some(format!(
+                "{UNCONFINED}, because platform.sandbox is off; remove that setting, {REMEDY}"
+            ));
         }
         match self.isolated().await {
             Ok(launcher) => (!launcher.has_limits()).then(|| UNLIMITED.to_owned()),
-            Err(cause) if self.mode == SandboxMode::Required => Some(format!(
-                "only Pods can run, since no sandbox can be started ({cause}); {REMEDY}, or {WAIVER}"
+            Err(cause) => Some(format!(
+                "workers, containers and databases are refused on this machine, because no sandbox \
+                 can be started ({cause}); {REMEDY}, or {WAIVER}"
             )),
-            Err(cause) => Some(format!("{UNCONFINED} ({cause}); {REMEDY}")),
         }
     }
 }
