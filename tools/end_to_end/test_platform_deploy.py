@@ -92,6 +92,9 @@ def test_the_network_policies_let_pods_reach_only_nilas_and_what_they_are_grante
         "--set=cluster.networkPolicy.clients[0].ipBlock.cidr=10.9.0.0/16",
         "--set=platform.networkPolicy.privateHosts[0].ipBlock.cidr=10.1.2.0/24",
     )
+    # The platform sends the admin token to port 9001, and this release has no TLS.
+    [container] = objects["Deployment/nilas-platform"]["spec"]["template"]["spec"]["containers"]
+    assert {"name": "NILAS_ALLOW_HTTP", "value": "true"} in container["env"]
     policies = [it for it in objects.values() if it["kind"] == "NetworkPolicy"]
     workloads = ["StatefulSet/nilas", "Deployment/nilas-query", "Deployment/nilas-platform"]
     node, query, platform = [("lake", objects[name]["spec"]["template"]["metadata"]["labels"]) for name in workloads]

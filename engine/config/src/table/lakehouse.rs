@@ -131,9 +131,8 @@ section! {
         runs_max: usize = key(Kind::Count { min: 1, max: 10_000 }, Some("8"),
             "Jobs that this process runs at a time.");
         sandbox: SandboxMode = key(SandboxMode::KIND, Some("auto"),
-            "auto: run workers only in a sandbox, and refuse them if the machine has none. required: the same, but a \
-             platform that can start neither sandboxes nor Pods does not start. off: run workers as plain child \
-             processes, which can read this process's files.");
+            "auto: run workers only in a sandbox. required: the same, but a platform that can start neither sandboxes \
+             nor Pods does not start. off: run workers as plain child processes, which can read this process's files.");
         gateway_listen: SocketAddr = key(Kind::Address, Some("127.0.0.1:9005"),
             "Address on which containers are served, by the first label of the host name, with the settings of [tls].");
         postgres_listen: SocketAddr = key(Kind::Address, Some("127.0.0.1:9006"),
