@@ -1,5 +1,5 @@
 //! Reads a list of buckets or objects into memory if the client may not see all of it, and responds with the rest.
-//! `bucket_list` and `object_list` edit the documents. A page of objects that would be empty is replaced by a later one.
+//! `bucket_list` and `object_list` edit the documents. A page that ends with hidden objects is replaced by another.
 
 use std::rc::Rc;
 
@@ -12,7 +12,8 @@ use nilas_origin::{
 };
 use nilas_service::access::lists;
 
-use super::{LISTING_BYTES, bucket_list, forward, object_list};
+use super::object_list::{self, End};
+use super::{LISTING_BYTES, bucket_list, forward};
 use crate::s3::buffers::{self, Reserved};
 use crate::s3::request::Request;
 use crate::shard::Shard;
@@ -24,8 +25,8 @@ const LIST_BYTES_MAX: usize = 4 << 20;
 const STEP_BYTES: usize = 256 << 10;
 /// The original list and the filtered one are in memory together.
 const COPIES: u64 = 2;
-/// The hidden folders that one request may pass over.
-const SKIPS_MAX: usize = 16;
+/// How often one request may replace its page.
+const REPLACEMENTS_MAX: usize = 16;
 /// The parameters that say where a listing starts.
 const POSITIONS: [&str; 6] = [
     "continuation-token",
@@ -94,7 +95,7 @@ pub(super) async fn shorten(
     if !hides_buckets && !hides_objects(request) {
         return Ok(answer);
     }
-    let (headers, list) = match receive(shard, (request, None), answer, room).await? {
+    let (headers, list) = match receive(shard, (request, Window::default()), answer, room).await? {
         Received::Page(headers, list) => (headers, list),
         Received::Other(answer) => return Ok(answer),
     };
@@ -111,55 +112,84 @@ pub(super) async fn shorten(
     Ok(OriginAnswer { status: 200, headers, body: AnswerBody::whole(Bytes::from(shown)), length })
 }
 
-/// Filters a page of objects, and replaces it by a later one if nothing is left. Arrow and Trino list a single key to
-/// learn whether a folder exists, and take an empty page for its absence.
+/// Filters a page of objects. If that ends with hidden entries, its marker would name one, so it is replaced by a shorter
+/// page, or by a later one if nothing is left. The marker is then still the origin's own, and works on every node.
+///
+/// Arrow and Trino list a single key to learn whether a folder exists, and would take an empty page for its absence.
 async fn shown_objects(
     shard: &Rc<Shard>,
     request: &Request<'_>,
     bucket: &str,
-    (mut headers, mut list): (HeaderMap, Vec<u8>),
+    (mut headers, list): (HeaderMap, Vec<u8>),
     room: &mut ListRoom,
 ) -> Result<(HeaderMap, Vec<u8>), OriginError> {
     let is_hidden = |key: &str| request.sender.grant.protected.contain(bucket, key);
-    let mut skips_left = if request.sender.grant.signer.keeps_proof() { 0 } else { SKIPS_MAX };
-    loop {
-        let shown = object_list::without(&list, is_hidden).ok_or_else(unparsed)?;
-        let may_skip = skips_left > 0 && shown.len() != list.len();
-        let Some(key) = may_skip.then(|| object_list::end_of_hidden(&list, is_hidden)).flatten()
-        else {
-            return Ok((headers, shown));
-        };
-        drop(list);
-        let answer = shard.origin.ask(page_request(request, Some(&key))).await?;
-        match receive(shard, (request, Some(&key)), answer, room).await? {
-            Received::Page(next_headers, next) if object_list::follows(&next, &key) => {
-                (headers, list, skips_left) = (next_headers, next, skips_left - 1);
+    let mut page = object_list::without(&list, None, is_hidden).ok_or_else(unparsed)?;
+    drop(list);
+    if request.sender.grant.signer.keeps_proof() {
+        return Ok((headers, page.shown));
+    }
+    let mut after: Option<String> = None;
+    for _ in 0..REPLACEMENTS_MAX {
+        let entries_max = match &page.end {
+            End::Shown => break,
+            End::HiddenAfter(entries) => Some(*entries),
+            End::OnlyHidden(key) => {
+                after = Some(key.clone());
+                None
             }
+        };
+        let window = Window { after: after.as_deref(), entries_max };
+        let answer = shard.origin.ask(page_request(request, window)).await?;
+        let (next_headers, list) = match receive(shard, (request, window), answer, room).await? {
+            Received::Page(headers, list) => (headers, list),
             Received::Other(answer) if answer.status >= 500 && answer.status != 501 => {
                 return Err(OriginError::broken(format!("it responded with {}", answer.status)));
             }
-            // Not every origin can start a listing after a key. The empty page still leads to the next.
-            _ => return Ok((headers, shown)),
+            Received::Other(_) => break,
+        };
+        let next = object_list::without(&list, window.after, is_hidden).ok_or_else(unparsed)?;
+        // Not every origin can start a listing after a key, or keeps its order. The earlier page still leads to the next.
+        if !next.follows || (entries_max.is_some() && next.end != End::Shown) {
+            break;
         }
+        (headers, page) = (next_headers, next);
     }
+    Ok((headers, page.shown))
 }
 
-/// The client's request, or the same for the page after a key.
-fn page_request(request: &Request<'_>, after: Option<&str>) -> OriginRequest {
+/// How a request for a page differs from the client's.
+#[derive(Clone, Copy, Default)]
+struct Window<'a> {
+    after: Option<&'a str>,
+    entries_max: Option<usize>,
+}
+
+fn page_request(request: &Request<'_>, window: Window<'_>) -> OriginRequest {
     let mut page = forward::origin_request(request, RequestBody::Empty);
-    let Some(key) = after else { return page };
-    let name = match request.classified.operation {
-        Operation::ListObjectsV2 => "start-after",
-        Operation::ListObjects => "marker",
-        _ => "key-marker",
+    let (start, limit) = match request.classified.operation {
+        Operation::ListObjectsV2 => ("start-after", "max-keys"),
+        Operation::ListObjects => ("marker", "max-keys"),
+        Operation::ListMultipartUploads => ("key-marker", "max-uploads"),
+        _ => ("key-marker", "max-keys"),
     };
-    let mut marker = format!("{name}=").into_bytes();
-    percent::encode_query(key.as_bytes(), &mut marker);
-    let marker = String::from_utf8(marker).expect("an encoded query is ASCII");
-    let is_position = |pair: &str| POSITIONS.iter().any(|name| query::find(pair, name).is_some());
-    let others = page.query_raw.split('&').filter(|pair| !pair.is_empty() && !is_position(pair));
-    page.query_raw = others.chain([marker.as_str()]).collect::<Vec<_>>().join("&");
+    if let Some(key) = window.after {
+        page.query_raw = with_parameter(&page.query_raw, &POSITIONS, start, key);
+    }
+    if let Some(entries) = window.entries_max {
+        page.query_raw = with_parameter(&page.query_raw, &[limit], limit, &entries.to_string());
+    }
     page
+}
+
+/// The query with one parameter in place of those in `replaced`.
+fn with_parameter(query_raw: &str, replaced: &[&str], name: &str, value: &str) -> String {
+    let mut added = format!("{name}=").into_bytes();
+    percent::encode_query(value.as_bytes(), &mut added);
+    let added = String::from_utf8(added).expect("an encoded query is ASCII");
+    let is_replaced = |pair: &str| replaced.iter().any(|name| query::find(pair, name).is_some());
+    let others = query_raw.split('&').filter(|pair| !pair.is_empty() && !is_replaced(pair));
+    others.chain([added.as_str()]).collect::<Vec<_>>().join("&")
 }
 
 fn unparsed() -> OriginError {
@@ -175,7 +205,7 @@ enum Received {
 /// Reads the response to a [`page_request`].
 async fn receive(
     shard: &Rc<Shard>,
-    (request, after): (&Request<'_>, Option<&str>),
+    (request, window): (&Request<'_>, Window<'_>),
     mut answer: OriginAnswer,
     room: &mut ListRoom,
 ) -> Result<Received, OriginError> {
@@ -187,7 +217,7 @@ async fn receive(
         // The response is dropped before the wait, because the holders of the memory may need its place at the
         // origin. The second response always fits.
         room.wait_for_longest(shard).await?;
-        answer = Box::pin(shard.origin.ask(page_request(request, after))).await?;
+        answer = Box::pin(shard.origin.ask(page_request(request, window))).await?;
     }
     Ok(Received::Other(answer))
 }

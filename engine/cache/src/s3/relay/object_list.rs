@@ -12,6 +12,8 @@ use quick_xml::events::Event;
 /// The children of a listing that name a key or a common prefix.
 const ENTRIES: [&[u8]; 5] =
     [b"Contents", b"CommonPrefixes", b"Version", b"DeleteMarker", b"Upload"];
+/// The children that repeat where the request has asked the listing to start.
+const STARTS: [&[u8]; 3] = [b"StartAfter", b"Marker", b"KeyMarker"];
 
 struct Element<'a> {
     name: Vec<u8>,
@@ -22,23 +24,58 @@ struct Element<'a> {
     outer: Range<usize>,
 }
 
-/// Copies the listing, without the entries whose names pass `is_hidden`.
-pub(super) fn without(list: &[u8], is_hidden: impl Fn(&str) -> bool) -> Option<Vec<u8>> {
+/// A page of a listing, as the client may see it.
+pub(super) struct Page {
+    pub shown: Vec<u8>,
+    pub end: End,
+    /// Whether the origin has heeded a request to list only what follows a key.
+    pub follows: bool,
+}
+
+/// How a page ends. The marker for the next page names its last entry.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum End {
+    /// It is the last page, or its last entry is shown.
+    Shown,
+    /// Only hidden entries follow this many others.
+    HiddenAfter(usize),
+    /// All entries are hidden. After this key, the listing goes on without the rest of their folder.
+    OnlyHidden(String),
+}
+
+struct Entry<'a> {
+    /// One of [`ENTRIES`].
+    kind: &'a [u8],
+    /// Decoded.
+    name: String,
+    is_hidden: bool,
+}
+
+/// Copies the listing, without the entries whose names pass `is_hidden`. `after` is the key after which it should start.
+pub(super) fn without(
+    list: &[u8],
+    after: Option<&str>,
+    is_hidden: impl Fn(&str) -> bool,
+) -> Option<Page> {
     let root = elements(list)?.into_iter().next()?;
     let children = elements(root.content)?;
     let field = |name: &[u8]| children.iter().find(|child| child.name == name);
+    let is_encoded = field(b"EncodingType").is_some_and(|it| it.content.trim_ascii() == b"url");
     // The replacement for each range of the root's content that changes.
     let mut edits: Vec<(Range<usize>, Vec<u8>)> = Vec::new();
-    let mut hidden_last_key = None;
+    let (mut entries, mut hidden_last_key) = (Vec::new(), None);
     for entry in children.iter().filter(|child| ENTRIES.contains(&child.name.as_slice())) {
         let key = key_of(entry)?;
         let name = text(key);
-        // The name may be URL-encoded.
-        hidden_last_key = (is_hidden(&name) || query::decode(&name).is_ok_and(|it| is_hidden(&it)))
-            .then_some(key);
+        // The name may be URL-encoded, even if the page does not say so.
+        let decoded = query::decode(&name).ok().map(Cow::into_owned);
+        hidden_last_key =
+            (is_hidden(&name) || decoded.as_deref().is_some_and(&is_hidden)).then_some(key);
         if hidden_last_key.is_some() {
             edits.push((entry.outer.clone(), Vec::new()));
         }
+        let name = decoded.filter(|_| is_encoded).unwrap_or(name);
+        entries.push(Entry { kind: &entry.name, name, is_hidden: hidden_last_key.is_some() });
     }
     if let Some(count) = field(b"KeyCount") {
         let left = text(count.content).trim().parse::<usize>().ok()?.saturating_sub(edits.len());
@@ -61,38 +98,32 @@ pub(super) fn without(list: &[u8], is_hidden: impl Fn(&str) -> bool) -> Option<V
         copied = root.inner.start + range.end;
     }
     shown.extend_from_slice(&list[copied..]);
-    Some(shown)
+    let has_start = STARTS.iter().any(|name| field(name).is_some_and(|it| !it.content.is_empty()));
+    let follows =
+        after.is_none_or(|key| entries.iter().all(|it| is_after(&it.name, key, has_start)));
+    let end = if is_truncated { end_of(entries, is_hidden) } else { End::Shown };
+    Some(Page { shown, end, follows })
 }
 
-/// If a page is not the last and has only hidden entries, a key after which the listing can go on. It skips the rest of
-/// the hidden folder in which the page ends.
-pub(super) fn end_of_hidden(list: &[u8], is_hidden: impl Fn(&str) -> bool) -> Option<String> {
-    let (names, is_truncated) = names(list)?;
-    let last = names.last().filter(|_| is_truncated && names.iter().all(|it| is_hidden(it)))?;
+/// SeaweedFS lists folder by folder, so `a/b` before `a-b`. That order is believed only if the page states its start.
+fn is_after(name: &str, key: &str, has_start: bool) -> bool {
+    name > key || (has_start && name.split('/').gt(key.split('/')))
+}
+
+fn end_of(mut entries: Vec<Entry<'_>>, is_hidden: impl Fn(&str) -> bool) -> End {
+    // A document has the origin's order only among entries of one kind.
+    if entries.windows(2).any(|pair| pair[0].kind != pair[1].kind) {
+        entries.sort_by(|left, right| left.name.cmp(&right.name));
+    }
+    let Some(last) = entries.last().filter(|it| it.is_hidden).map(|it| &it.name) else {
+        return End::Shown;
+    };
+    if let Some(last_shown) = entries.iter().rposition(|it| !it.is_hidden) {
+        return End::HiddenAfter(last_shown + 1);
+    }
     let mut folders = last.match_indices('/').map(|(slash, _)| &last[..=slash]);
     let folder = folders.find(|it| is_hidden(it));
-    Some(folder.map_or_else(|| last.clone(), |folder| format!("{folder}{}", char::MAX)))
-}
-
-/// Whether the origin has heeded a request to list only what follows `key`.
-pub(super) fn follows(list: &[u8], key: &str) -> bool {
-    names(list).is_some_and(|(names, _)| names.iter().all(|name| name.as_str() > key))
-}
-
-/// The decoded and sorted names of a page's entries, and whether another page follows.
-fn names(list: &[u8]) -> Option<(Vec<String>, bool)> {
-    let children = elements(elements(list)?.first()?.content)?;
-    let has = |name: &[u8], value: &[u8]| {
-        children.iter().any(|child| child.name == name && child.content.trim_ascii() == value)
-    };
-    let is_encoded = has(b"EncodingType", b"url");
-    let mut names = Vec::new();
-    for entry in children.iter().filter(|child| ENTRIES.contains(&child.name.as_slice())) {
-        let name = text(key_of(entry)?);
-        names.push(if is_encoded { query::decode(&name).ok()?.into_owned() } else { name });
-    }
-    names.sort();
-    Some((names, has(b"IsTruncated", b"true")))
+    End::OnlyHidden(folder.map_or_else(|| last.clone(), |folder| format!("{folder}{}", char::MAX)))
 }
 
 fn key_of<'a>(entry: &Element<'a>) -> Option<&'a [u8]> {
@@ -141,8 +172,8 @@ mod tests {
 
     fn shown(content: &str) -> Option<String> {
         let list = format!("<?xml version=\"1.0\"?>\n<R xmlns=\"x\">{content}</R>");
-        let shown =
-            String::from_utf8(without(list.as_bytes(), |key| key.starts_with("s&/"))?).ok()?;
+        let page = without(list.as_bytes(), None, |key| key.starts_with("s&/"))?;
+        let shown = String::from_utf8(page.shown).ok()?;
         Some(shown.split_once("\"x\">")?.1.strip_suffix("</R>")?.to_owned())
     }
 
@@ -173,29 +204,41 @@ mod tests {
         assert_eq!(shown(&format!("{token}{last}")), Some(token));
     }
 
+    fn page(head: &str, keys: &[&str], after: Option<&str>) -> Page {
+        let entries = keys.iter().map(|key| format!("<Contents><Key>{key}</Key></Contents>"));
+        let list = format!("<R>{head}{}</R>", entries.collect::<Vec<_>>().concat());
+        without(list.as_bytes(), after, |key| key.starts_with("a/s") && key != "a/sun").unwrap()
+    }
+
     #[test]
-    fn a_page_of_only_hidden_entries_is_continued_after_their_folder() {
-        let page = |head: &str, keys: &[&str]| {
-            let entries = keys.iter().map(|key| format!("<Contents><Key>{key}</Key></Contents>"));
-            format!("<R>{head}{}</R>", entries.collect::<Vec<_>>().concat()).into_bytes()
-        };
-        let end =
-            |list: Vec<u8>| end_of_hidden(&list, |key| key.starts_with("a/s") && key != "a/sun");
+    fn a_page_that_ends_with_hidden_entries_says_what_to_request_instead() {
+        let end = |head: &str, keys: &[&str]| page(head, keys, None).end;
+        let only_hidden = |key: &str| End::OnlyHidden(key.to_owned());
         let more = "<IsTruncated>true</IsTruncated>";
         let encoded = format!("{more}<EncodingType>url</EncodingType>");
-        assert_eq!(end(page(more, &["a/s/b/c"])).as_deref(), Some("a/s/\u{10ffff}"));
-        assert_eq!(end(page(&encoded, &["a/s+%26/b"])).as_deref(), Some("a/s &/\u{10ffff}"));
-        assert_eq!(end(page(more, &["a/s.json"])).as_deref(), Some("a/s.json"));
-        for list in [page(more, &["a/s/b", "a/sun"]), page("", &["a/s/b"]), page(more, &[])] {
-            assert_eq!(end(list), None);
+        let folder = format!("{more}<CommonPrefixes><Prefix>a/s/</Prefix></CommonPrefixes>");
+        assert_eq!(end(more, &["a/s/b/c"]), only_hidden("a/s/\u{10ffff}"));
+        assert_eq!(end(&encoded, &["a/s+%26/b"]), only_hidden("a/s &/\u{10ffff}"));
+        assert_eq!(end(more, &["a/s.json"]), only_hidden("a/s.json"));
+        assert_eq!(end(more, &["a/s/b", "a/sun", "a/sz/c"]), End::HiddenAfter(2));
+        assert_eq!(end(&folder, &["a/a"]), End::HiddenAfter(1));
+        for found in [end(more, &["a/s/b", "a/sun"]), end("", &["a/s/b"]), end(more, &[])] {
+            assert_eq!(found, End::Shown);
         }
-        assert!(follows(&page("", &["b", "c"]), "a") && !follows(&page("", &["a", "c"]), "a"));
+    }
+
+    #[test]
+    fn a_page_follows_a_key_in_the_order_of_bytes_or_of_folders() {
+        let follows = |head: &str, keys: &[&str]| page(head, keys, Some("b/z")).follows;
+        let start = "<StartAfter>b/z</StartAfter>";
+        assert!(follows("", &["b0", "c"]) && follows(start, &["b-old/a", "c"]));
+        assert!(!follows("", &["b-old/a", "c"]) && !follows(start, &["a", "c"]));
     }
 
     #[test]
     fn a_listing_that_cannot_be_read_shows_nothing() {
         for list in ["", "compressed", "<R><Contents><Key>a</Key>", "<R><Contents/></R>"] {
-            assert_eq!(without(list.as_bytes(), |_| false), None, "{list}");
+            assert!(without(list.as_bytes(), None, |_| false).is_none(), "{list}");
         }
     }
 
@@ -204,8 +247,8 @@ mod tests {
         fn any_markup_is_filtered_or_refused(
             list in "\u{feff}?<R>(\u{feff}|<Contents><Key>[sa]</Key></Contents>|</?Contents>|</?Key>|<KeyCount>[0-2]</KeyCount>|<NextMarker/>|<IsTruncated>true</IsTruncated>|[<>&a]){0,6}</R>",
         ) {
-            if let Some(shown) = without(list.as_bytes(), |key| key == "s") {
-                prop_assert!(without(&shown, |key| key == "s").is_some_and(|again| again == shown));
+            if let Some(Page { shown, .. }) = without(list.as_bytes(), None, |key| key == "s") {
+                prop_assert!(without(&shown, None, |key| key == "s").is_some_and(|again| again.shown == shown));
             }
         }
     }
