@@ -5,7 +5,7 @@ from lakehouse.cluster import wait_until
 from lakehouse.origins import error_code
 from lakehouse.platform import Lake
 from lakehouse.rest import Namespace, succeeded
-from lakehouse.scoped import Scoped
+from lakehouse.scoped import READ_WRITE, Scoped
 
 CHANGES = {
     "revoked": [["revoke", "revoked"]],
@@ -38,6 +38,9 @@ def test_vended_credentials_end_with_their_key(tmp_path):
             # Vended credentials can load their table, and get further ones.
             vended[name] = Scoped.vended(succeeded(space.request("GET", "tables/t", credential=first.bearer)))
             assert outcomes(vended[name]) == [None, None, 200, 200]
+        # Release 0.3.0 named the key, but not its secret.
+        without_parent = Scoped.issue(("lake", metadata.partition("metadata/")[0], READ_WRITE), subject="key:kept")
+        assert outcomes(without_parent) == ["AccessDenied", "AccessDenied", 401, 401]
         for commands in CHANGES.values():
             for arguments in commands:
                 credential(*arguments)

@@ -167,26 +167,24 @@ impl Keys {
 
     fn open_scoped(&self, token: &str, now: UnixMillis) -> Result<Arc<Grant>> {
         let roster = self.current.roster();
-        let message = match self
-            .issuer
-            .as_ref()
-            .map(|issuer| issuer.open_scoped(token, &roster, now))
-        {
-            Some(Ok(grant)) => return Ok(grant),
-            Some(Err(error)) if error.code == Code::ExpiredToken => {
-                "the scoped credentials have expired; request new ones"
-            }
-            Some(Err(error)) if error.code == Code::AccessDenied => {
-                "the access key that obtained these credentials has been revoked or changed, or \
-                 this process does not have it; load the table again with a valid key"
-            }
-            Some(Err(_)) => {
-                "the session token is damaged, or was issued with another auth.session_secret"
-            }
-            None => {
-                "scoped credentials need auth.session_secret, which is not set for this process"
-            }
-        };
+        let message =
+            match self.issuer.as_ref().map(|issuer| issuer.open_scoped(token, &roster, now)) {
+                Some(Ok(grant)) => return Ok(grant),
+                Some(Err(error)) if error.code == Code::ExpiredToken => {
+                    "the scoped credentials have expired; request new ones"
+                }
+                Some(Err(error)) if error.code == Code::AccessDenied => {
+                    "the access key that obtained these credentials has been revoked or changed, \
+                 this process does not have it, or an older release has vended them; load the \
+                 table again with a valid key"
+                }
+                Some(Err(_)) => {
+                    "the session token is damaged, or was issued with another auth.session_secret"
+                }
+                None => {
+                    "scoped credentials need auth.session_secret, which is not set for this process"
+                }
+            };
         Err(Unauthenticated::new(message))
     }
 

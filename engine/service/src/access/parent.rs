@@ -10,8 +10,10 @@ use super::{Grant, LimitNumbers, Roster, ScopedSession};
 
 /// Enough to tell one secret from its successors. It proves nothing, since the token is sealed.
 const FINGERPRINT_BYTES: usize = 8;
-/// How the subject of vended credentials begins.
+/// How the subject begins if an access key has obtained the credentials.
 const SUBJECT_PREFIX: &str = "key:";
+/// The same if a session of the platform has, which has no parent.
+const PLATFORM_PREFIX: &str = "via:";
 
 /// The access key from which scoped credentials were derived.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,9 +65,10 @@ impl Grant {
             let parent = Some(Parent::of(self));
             return ScopedSession { subject, parent, expires_at, grants: Vec::new() };
         };
-        let holder = own.subject.strip_prefix(SUBJECT_PREFIX).unwrap_or(&own.subject);
+        let is_vended = own.parent.is_some() || own.subject.starts_with(PLATFORM_PREFIX);
+        let prefix = if is_vended { "" } else { PLATFORM_PREFIX };
         ScopedSession {
-            subject: format!("{SUBJECT_PREFIX}{holder}"),
+            subject: format!("{prefix}{}", own.subject),
             parent: own.parent.clone(),
             expires_at: expires_at.min(own.expires_at),
             grants: Vec::new(),
@@ -74,9 +77,12 @@ impl Grant {
 }
 
 impl Roster {
-    /// Whether a session's parent, if it has one, still exists with the same secret and covers all its grants.
+    /// Whether a session's parent still exists with the same secret and covers all its grants. Only the platform's
+    /// sessions need none.
     pub(super) fn backs(&self, session: &ScopedSession) -> bool {
-        let Some(parent) = &session.parent else { return true };
+        let Some(parent) = &session.parent else {
+            return !session.subject.starts_with(SUBJECT_PREFIX);
+        };
         let Some(found) = self.find(&parent.access_key) else { return false };
         let key = self.grant(found.index);
         Parent::of(key) == *parent
@@ -103,6 +109,23 @@ mod tests {
 
     fn roster(key: Grant) -> Roster {
         Roster::new(vec![key], Unproven::Deny, Unproven::Deny, SystemFolders::default())
+    }
+
+    #[test]
+    fn only_what_derives_from_the_platform_needs_no_parent() {
+        let (issuer, roster) = (SessionIssuer::new(None).unwrap(), roster(alice()));
+        let open = |session: &ScopedSession| {
+            let token = issuer.issue_scoped(session).unwrap().session_token.unwrap();
+            issuer.open_scoped(&token, &roster, UnixMillis(0))
+        };
+        let without_parent =
+            |subject: &str| ScopedSession::new(subject, UnixMillis(10), Vec::new());
+        assert_eq!(open(&without_parent("key:alice")).unwrap_err().code, Code::AccessDenied);
+        let mut session = without_parent("run:orders:1:1");
+        for _ in 0..3 {
+            session = open(&session).unwrap().derived_session(UnixMillis(10));
+            assert_eq!(session.subject, "via:run:orders:1:1");
+        }
     }
 
     #[test]

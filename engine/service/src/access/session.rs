@@ -30,7 +30,7 @@ const CACHED_TOKEN_BYTES_MAX: usize = 512 << 10;
 const UNKNOWN_TOKEN: &str = "This session token was not issued by this node since it started. \
     Load the table or run `nilas session` again, or have the operator set the same auth.session_secret on all nodes.";
 const PARENT_CHANGED: &str = "The access key that obtained these credentials has been revoked or \
-    changed, or this process does not have it. Load the table again with a valid key.";
+    changed, this process does not have it, or an older release has vended them. Load the table again with a valid key.";
 
 /// The content of a session token.
 #[derive(Default, Serialize, Deserialize)]
