@@ -67,7 +67,13 @@ def is_peer(peer, namespace, end):
         return matches[0] and not any(matches[1:])
     if "namespaceSelector" in peer:
         namespace = peer["namespaceSelector"]["matchLabels"]["kubernetes.io/metadata.name"]
-    return "podSelector" in peer and end[0] == namespace and peer["podSelector"]["matchLabels"].items() <= end[1].items()
+    return "podSelector" in peer and end[0] == namespace and selects(peer["podSelector"], end[1])
+
+
+def selects(selector, labels):
+    exclusions = selector.get("matchExpressions", [])
+    assert all(it["operator"] == "NotIn" for it in exclusions)
+    return selector["matchLabels"].items() <= labels.items() and all(labels.get(it["key"]) not in it["values"] for it in exclusions)
 
 
 def is_allowed(policies, source, target, port):
@@ -98,13 +104,16 @@ def test_the_network_policies_let_pods_reach_only_nilas_and_what_they_are_grante
     policies = [it for it in objects.values() if it["kind"] == "NetworkPolicy"]
     workloads = ["StatefulSet/nilas", "Deployment/nilas-query", "Deployment/nilas-platform"]
     node, query, platform = [("lake", objects[name]["spec"]["template"]["metadata"]["labels"]) for name in workloads]
-    label = {"app.kubernetes.io/managed-by": "nilas-platform"}
+    label = {"app.kubernetes.io/managed-by": "nilas-platform", "nilas/role": "run"}
     plain, granted, unconfined = [("pods", label | {"nilas/egress": it}) for it in ("nilas", "public", "all")]
-    nilas = [(node, 9000), (query, 9003), (platform, 9004), (platform, 9006), ("10.96.0.10", 53)]
+    installer = ("pods", granted[1] | {"nilas/role": "install"})
+    basic = [(node, 9000), ("10.96.0.10", 53)]
+    nilas = [*basic, (query, 9003), (platform, 9004), (platform, 9006)]
     hosts = [("203.0.113.7", 443), ("2001:db8::1", 443), ("10.1.2.3", 5432)]
     private = [("10.0.0.1", 443), ("169.254.0.1", 80), ("fd00::1", 80), (("other", query[1]), 9003)]
     targets = [*nilas, *hosts, *private, (node, 9001), (node, 9002), (plain, 8080)]
-    for pod, expected in [(plain, nilas), (granted, nilas + hosts), (unconfined, nilas + hosts + private)]:
+    cases = [(plain, nilas), (granted, nilas + hosts), (installer, basic + hosts), (unconfined, nilas + hosts + private)]
+    for pod, expected in cases:
         assert [it for it in targets if is_allowed(policies, pod, *it)] == expected
     for target in [(plain, 8080), (node, 9001)]:
         assert [it for it in (platform, query, ("other", platform[1])) if is_allowed(policies, it, *target)] == [platform]

@@ -43,7 +43,26 @@ spec:
           podSelector:
             matchLabels: {{- include "nilas.processSelector" $platform | nindent 14 }}
   egress:
-    {{- range $name, $ports := dict "nilas" (list 9000) "nilas-query" (list 9003) "nilas-platform" (list 9004 9006) }}
+    # Installers need it too, because a Pod gets its code and stores its packages through the node.
+    - to:
+        - namespaceSelector: {{ $home }}
+          podSelector:
+            matchLabels: {{- include "nilas.selector" . | nindent 14 }}
+      ports: [{port: 9000}]
+    # Any address, because the resolver may be a cache on the host, which no selector matches.
+    - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+---
+# Not for installers, which run the scripts of packages.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {{- include "nilas.processMetadata" (set $pods "suffix" "-lake") | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/managed-by: nilas-platform}
+    matchExpressions: [{key: nilas/role, operator: NotIn, values: [install]}]
+  policyTypes: [Egress]
+  egress:
+    {{- range $name, $ports := dict "nilas-query" (list 9003) "nilas-platform" (list 9004 9006) }}
     - to:
         - namespaceSelector: {{ $home }}
           podSelector:
@@ -53,8 +72,6 @@ spec:
         - {port: {{ . }}}
         {{- end }}
     {{- end }}
-    # Any address, because the resolver may be a cache on the host, which no selector matches.
-    - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
 ---
 # A policy cannot match host names, so a grant of any host opens all public addresses.
 apiVersion: networking.k8s.io/v1
