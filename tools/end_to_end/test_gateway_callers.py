@@ -64,3 +64,9 @@ def test_callers_are_admitted_while_they_are_named(workers):
         assert admitted(container.deploy()) == {"writer"}
         refused = container.request(headers={"Authorization": CREDENTIALS["run"]})
         assert 'add "deployment/orders" to `callers`' in refused.json()["message"]
+
+
+def test_a_deploy_warns_about_callers_that_do_not_exist(workers):
+    callers = ["reader", "raeder", "deployment/typos", "deployment/tpyos"]
+    with Container(workers.platform, "typos", callers=callers).deploy() as container:
+        assert {it.split('"')[1] for it in container.warnings if "`callers`" in it} == {"raeder", "deployment/tpyos"}

@@ -40,6 +40,7 @@ class Container:
 
     def __init__(self, platform: Service, name: str, **keys: object) -> None:
         self.platform, self.name, self._keys = platform, name, keys
+        self.warnings: list[str] = []
 
     def deploy(self, version: str = "1", **keys: object) -> Self:
         """The version `broken` exits at its start."""
@@ -47,7 +48,8 @@ class Container:
         program = {} if "image" in keys else {"main": "server.py"}
         record = {"name": self.name, "kind": "container", "env": {"VERSION": version}, **program, **keys}
         text = "".join(f"{name} = {toml_value(value)}\n" for name, value in record.items())
-        self.platform.request("POST", "/v1/deployments", archive(text, {"server.py": SERVER})).checked()
+        response = self.platform.request("POST", "/v1/deployments", archive(text, {"server.py": SERVER}))
+        self.warnings = response.checked().json().get("warnings", [])
         return self
 
     def change(self, action: str) -> None:
