@@ -1,6 +1,7 @@
 """Every kind of system object with every kind of credential, against the table in SECURITY.md."""
 
 import base64
+import contextlib
 import socket
 
 import boto3
@@ -11,11 +12,12 @@ import pyarrow.fs
 import pytest
 import requests
 
-from lakehouse.endpoint import REGION
+from lakehouse.endpoint import REGION, Endpoint
 from lakehouse.origins import error_code
 from lakehouse.platform import ADMIN, Lake
 from lakehouse.rest import Namespace, refusal, set_properties, succeeded
 from lakehouse.scoped import READ_WRITE, Scoped
+from lakehouse.wire import Question, Wire
 
 SECRET = "a secret of sufficient length"
 LAYOUT = "store/layout.json"
@@ -148,6 +150,31 @@ def test_the_marker_of_a_page_names_no_system_object(lake, operation):
 def test_a_page_of_one_key_is_not_empty_if_system_objects_come_first(lake, operation):
     page = getattr(client(lake, "reader"), operation)(Bucket="lake", Prefix="nilas/tables/", MaxKeys=1)
     assert [it["Key"] for it in page["Contents"]] == ["nilas/tables/nilas_system/a"]
+
+
+@pytest.mark.parametrize("name", ["writer", "bucket-admin", "prefix-admin"])
+def test_no_other_part_of_a_request_leads_to_a_system_object(lake, name):
+    """Each of these has led to other objects at some origin. A directory refuses none of them with 403."""
+    own, source = "/lake/devices-old/a.new", "lake/devices/disk/secret"
+    climbing = "%2F..%2F..%2F..%2Fdevices%2Fdisk%2Fsecret"
+    questions = [
+        Question("PUT", own, "partNumber=1&uploadId=1", (("x-amz-copy-source", source),)),
+        Question("PUT", own, "X-Amz-Copy-Source=" + source.replace("/", "%2F")),
+        Question("PUT", own, headers=(("x-amz-copy-source", f"lake/devices-old/a?versionId={climbing}"),)),
+        Question("PUT", own, headers=(("x-amz-meta-snowball-auto-extract", "true"),)),
+        Question("PUT", own, headers=(("seaweed-x-amz-version-id", "/../../../devices/disk/secret"),)),
+        Question("GET", own, f"versionId={climbing}"),
+        Question("DELETE", own, f"uploadId={climbing}"),
+        Question("GET", "/lake/devices-old/.."),
+        Question("GET", "/lake", "prefix=devices%2F&versions="),
+        Question("GET", "/lake", "prefix=devices%2F&uploads="),
+        Question("GET", "/lake", "unknown="),
+    ]
+    for question in questions:
+        with contextlib.closing(Wire(Endpoint(lake.endpoint.port, name, SECRET))) as wire:
+            assert wire.ask(question).code == "AccessDenied", question
+    entry = {"Key": "devices-old/a.new", "VersionId": "/../../../devices/disk/secret"}
+    assert error_code(client(lake, name).delete_objects, Bucket="lake", Delete={"Objects": [entry]}) == "AccessDenied"
 
 
 def test_arrow_finds_the_folders_that_a_key_may_read(lake):

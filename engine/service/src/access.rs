@@ -4,6 +4,7 @@
 mod acl;
 mod door;
 mod exchange;
+mod indirect;
 mod limits;
 mod parent;
 mod roster;

@@ -14,6 +14,7 @@ use nilas_origin::Signer;
 
 use super::{
     Account, KeysInBody, Limits, Mode, Scope, ScopedSession, SystemFolders, VendedTable, acl,
+    indirect,
 };
 
 /// What is done with a request that is not signed as this node asks for.
@@ -82,7 +83,22 @@ impl Grant {
         if classified.kind == Kind::Relayed && !self.may_set_acls() {
             acl::check_request(head, classified.operation)?;
         }
+        if classified.kind == Kind::Relayed && self.is_confined() {
+            indirect::check_request(head)?;
+        }
         Ok(())
+    }
+
+    /// Whether some objects are closed to the holder.
+    fn is_confined(&self) -> bool {
+        !(self.protected.is_empty()
+            && self.scope.covers_every_bucket()
+            && self.scope.covers_every_key())
+    }
+
+    /// Checks the ID of a version in the body of a request.
+    pub fn admits_version(&self, id: &str) -> Result<(), S3Error> {
+        if self.is_confined() { indirect::check_id(id) } else { Ok(()) }
     }
 
     /// The origin decides for a holder with an identity of its own.
@@ -112,6 +128,9 @@ impl Grant {
         }
         if !self.may_set_acls() {
             acl::check_form(head, form)?;
+        }
+        if self.is_confined() {
+            indirect::check_form(head, form)?;
         }
         self.protected.check(bucket, key.as_deref())
     }

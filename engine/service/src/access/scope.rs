@@ -2,11 +2,12 @@
 //! keys that a body lists is decided on the head. What is not known here needs the widest mode.
 
 use nilas_base::Glob;
-use nilas_net::copy_source::parse_copy_source;
 use nilas_net::head::{Method, RequestHead};
 use nilas_net::operation::{Effect, Operation};
 use nilas_net::target::Target;
 use nilas_net::{Code, S3Error, query};
+
+use super::indirect;
 
 /// A request whose body may name keys, such as a list of deletes.
 pub trait KeysInBody {
@@ -57,7 +58,8 @@ impl Scope {
             Some(key) => self.admits_object(key)?,
             None => self.admits_on_bucket(head, operation)?,
         }
-        self.admits_sources(head)
+        let is_read = matches!(head.method(), Method::Get | Method::Head);
+        if is_read { Ok(()) } else { self.admits_sources(head) }
     }
 
     /// Whether a form may write a key of a bucket.
@@ -103,11 +105,10 @@ impl Scope {
         if self.is_unrestricted() {
             return Ok(());
         }
-        for source in head.headers_named("x-amz-copy-source") {
-            let source = parse_copy_source(source).map_err(|_| refusal(BAD_SOURCE))?;
+        indirect::check_sources(head, |source| {
             self.admits_bucket(&source.bucket)?;
-            self.admits_object(&source.key)?;
-        }
+            self.admits_object(&source.key)
+        })?;
         // What a rename names depends on the origin.
         match head.header("x-amz-rename-source") {
             Some(_) => Err(refusal(BAD_SOURCE)),
@@ -152,7 +153,7 @@ impl Scope {
             operation,
             Operation::HeadBucket | Operation::DeleteObjects | Operation::GetBucketSubresource
         );
-        if self.prefixes.is_empty() || is_held_elsewhere {
+        if self.prefixes.is_empty() || (is_held_elsewhere && !may_list(head, operation)) {
             return Ok(());
         }
         if !lists(operation) {
@@ -160,18 +161,44 @@ impl Scope {
                 "The scope of this access key covers prefixes, not a whole bucket.",
             ));
         }
-        let asked = query::find(head.query_raw(), "prefix").map(|pair| pair.decoded());
-        match asked {
-            Some(Ok(prefix)) => self.admits_key(&prefix).map_err(|_| refusal(WIDE_LISTING)),
-            _ => Err(refusal(WIDE_LISTING)),
-        }
+        // Origins differ in which of several prefixes they use.
+        let is_covered = query::find(head.query_raw(), "prefix").is_some()
+            && query::pairs(head.query_raw())
+                .filter(|pair| pair.is("prefix"))
+                .all(|pair| pair.decoded().is_ok_and(|prefix| self.admits_key(&prefix).is_ok()));
+        if is_covered { Ok(()) } else { Err(refusal(WIDE_LISTING)) }
     }
 }
+
+/// The parameters that ask for a setting of a bucket, apart from its location.
+const SETTINGS: [&str; 21] = [
+    "accelerate",
+    "acl",
+    "analytics",
+    "cors",
+    "encryption",
+    "intelligent-tiering",
+    "inventory",
+    "lifecycle",
+    "logging",
+    "metrics",
+    "notification",
+    "object-lock",
+    "ownershipControls",
+    "policy",
+    "policyStatus",
+    "publicAccessBlock",
+    "replication",
+    "requestPayment",
+    "tagging",
+    "versioning",
+    "website",
+];
 
 const KEY_NOT_COVERED: &str = "The scope of this access key does not cover this key. Add its folder \
     to the access key's prefixes; a prefix ends at a slash unless it ends with *.";
 const BAD_SOURCE: &str =
-    "The source of the copy or rename cannot be checked against the scope of this access key.";
+    "The source of the rename cannot be checked against the scope of this access key.";
 pub(super) const UNREADABLE_LIST: &str = "The keys in this request cannot be parsed, so they cannot be \
     checked against the scope of this access key.";
 const WIDE_LISTING: &str = "The scope of this access key covers prefixes: a listing must set its \
@@ -229,6 +256,12 @@ fn mode_for(head: &RequestHead<'_>, operation: Operation) -> Mode {
     match operation {
         S3::Unknown | S3::CreateBucket | S3::DeleteBucket => Mode::Admin,
         S3::PutBucketSubresource | S3::DeleteBucketSubresource => Mode::Admin,
+        // Of two requests in one query, an origin may serve either.
+        _ if (lists(operation) || operation == S3::GetBucketSubresource)
+            && asks_for_setting(head) =>
+        {
+            Mode::Admin
+        }
         // Clients ask for a bucket's region before they read.
         S3::GetBucketSubresource if asks_for_location(head) => Mode::ReadOnly,
         S3::GetBucketSubresource => Mode::Admin,
@@ -237,6 +270,17 @@ fn mode_for(head: &RequestHead<'_>, operation: Operation) -> Mode {
         _ if operation.effect() == Effect::Reads => Mode::ReadOnly,
         _ => Mode::ReadWrite,
     }
+}
+
+/// Whether a request reads an unknown part of a bucket. An origin that ignores its parameters lists the objects.
+pub(super) fn may_list(head: &RequestHead<'_>, operation: Operation) -> bool {
+    operation == Operation::GetBucketSubresource
+        && !asks_for_location(head)
+        && !asks_for_setting(head)
+}
+
+fn asks_for_setting(head: &RequestHead<'_>) -> bool {
+    query::pairs(head.query_raw()).any(|pair| SETTINGS.iter().any(|name| pair.is(name)))
 }
 
 fn asks_for_location(head: &RequestHead<'_>) -> bool {
@@ -293,6 +337,8 @@ mod tests {
             (Mode::Admin, "PUT /lake"),
             (Mode::Admin, "DELETE /lake"),
             (Mode::Admin, "GET /lake?policy"),
+            (Mode::Admin, "GET /lake?location&policy"),
+            (Mode::Admin, "GET /lake?list-type=2&acl"),
             (Mode::Admin, "PUT /lake?policy"),
             (Mode::Admin, "POST /lake/k?of-the-future"),
         ];

@@ -6,14 +6,14 @@
 
 use std::sync::Arc;
 
-use nilas_net::copy_source::parse_copy_source;
+use nilas_net::copy_source::CopySource;
 use nilas_net::head::RequestHead;
-use nilas_net::operation::{Classified, Kind};
+use nilas_net::operation::{Classified, Kind, Operation};
 use nilas_net::target::Target;
 use nilas_net::{S3Error, query};
 
-use super::scope::{as_path, climbs, lists, refusal};
-use super::{PrefixGrant, Scope};
+use super::scope::{as_path, climbs, lists, may_list, refusal};
+use super::{PrefixGrant, Scope, indirect};
 
 /// The namespace of the platform's own tables.
 pub const SYSTEM_NAMESPACE: &str = "nilas_sys";
@@ -21,7 +21,6 @@ pub const SYSTEM_NAMESPACE: &str = "nilas_sys";
 const SYSTEM_OBJECT: &str = "This request could reach system objects: _nilas/ or tables/nilas_sys/ in \
     platform.location, block.location, a wal.location or write_back.layout. Use an access key \
     with the mode admin and without buckets or prefixes.";
-const BAD_SOURCE: &str = "The source of a copy must be bucket/key, percent-encoded.";
 
 /// The separators of a path: some origins also take a backslash for one.
 const SEPARATORS: [&[char]; 2] = [&['/'], &['/', '\\']];
@@ -129,32 +128,38 @@ impl SystemFolders {
         classified: Classified,
     ) -> Result<(), S3Error> {
         let Some(bucket) = target.bucket else { return Ok(()) };
-        if target.key.is_some() {
-            self.check(bucket, target.key)?;
+        if let Some(key) = target.key {
+            self.check(bucket, Some(key))?;
+            if classified.operation != Operation::HeadObject && self.is_bucket(bucket, key) {
+                return Err(refusal(SYSTEM_OBJECT));
+            }
         }
         if classified.kind != Kind::Relayed {
             return Ok(());
         }
-        for pair in query::pairs(head.query_raw()) {
-            let (Ok(name), Ok(value)) = (query::decode(pair.name), pair.decoded()) else {
-                continue;
-            };
-            if name == "prefix" && lists(classified.operation) {
-                // The prefix `devices` also matches `devices-old/`, so only the response to it can be filtered.
-                self.check(bucket, Some(&format!("{value}-")))?;
-            }
-            self.check_source(&name, value.as_bytes())?;
+        if may_list(head, classified.operation) {
+            self.check(bucket, None)?;
         }
-        head.headers().try_for_each(|(name, value)| self.check_source(name, value))
+        for pair in query::pairs(head.query_raw()).filter(|pair| pair.is("prefix")) {
+            if lists(classified.operation)
+                && let Ok(prefix) = pair.decoded()
+            {
+                // The prefix `devices` also matches `devices-old/`, so only the response to it can be filtered.
+                self.check(bucket, Some(&format!("{prefix}-")))?;
+            }
+        }
+        indirect::check_sources(head, |source| self.check_source(source))
     }
 
-    /// Checks a header, or a parameter that stands for one, if it names the source of a copy.
-    fn check_source(&self, name: &str, value: &[u8]) -> Result<(), S3Error> {
-        let name = name.to_ascii_lowercase();
-        if !name.ends_with("-copy-source") || name.starts_with("x-amz-meta-") {
-            return Ok(());
-        }
-        let source = parse_copy_source(value).map_err(|_| refusal(BAD_SOURCE))?;
+    /// Whether some origin would take `key` for a bucket with system objects, and list it.
+    fn is_bucket(&self, bucket: &str, key: &str) -> bool {
+        (key.starts_with(['.', '/', '\\']) || climbs(key))
+            && any_reading(&format!("{bucket}/{key}"), |path| {
+                self.0.iter().any(|it| it.bucket == path)
+            })
+    }
+
+    fn check_source(&self, source: &CopySource) -> Result<(), S3Error> {
         self.check(&source.bucket, Some(&source.key))?;
         // An origin may parse the value as a URL, or decode it twice.
         self.check(&source.bucket, source.key.split(['?', '#']).next())?;

@@ -43,7 +43,7 @@ pub(super) async fn touched<'a>(
         // A rename also removes its source object.
         _ if request.head.header("x-amz-rename-source").is_some() => Touched::Bucket(bucket),
         (Effect::WritesObject | Effect::ChangesAccess, Some(name)) => Touched::Key(name),
-        (Effect::WritesListed, _) => return listed(shard, client, bucket, upload).await,
+        (Effect::WritesListed, _) => return listed(shard, client, request, bucket, upload).await,
         _ => Touched::Bucket(bucket),
     };
     Ok(touched)
@@ -67,6 +67,7 @@ pub(super) fn authorise(request: &Request<'_>, touched: &Touched<'_>) -> Result<
 async fn listed<'a>(
     shard: &Rc<Shard>,
     client: &mut Client,
+    request: &Request<'_>,
     bucket: &'a str,
     upload: &mut Option<Upload>,
 ) -> Result<Touched<'a>, UploadError> {
@@ -78,6 +79,9 @@ async fn listed<'a>(
     };
     let touched = match list {
         Some(list) => {
+            for version in list.objects.iter().filter_map(|object| object.version_id.as_deref()) {
+                request.sender.grant.admits_version(version).map_err(UploadError::Check)?;
+            }
             let keys = list.objects.into_iter().map(|object| object.key).collect();
             Touched::Keys(bucket, keys)
         }

@@ -35,16 +35,8 @@ const LISTING_PARAMETERS: [&str; 16] = [
     "versions",
 ];
 
-/// Parts of the names of headers that, at some origin, reach another object or lock an object.
-const REFUSED_OPTIONS: [&str; 7] = [
-    "bypass-governance",
-    "copy-from",
-    "method-override",
-    "object-lock",
-    "rename-source",
-    "seaweed",
-    "symlink",
-];
+/// Parts of the names of headers that lock or rename an object.
+const REFUSED_OPTIONS: [&str; 3] = ["bypass-governance", "object-lock", "rename-source"];
 
 const COPY_SOURCE: &str = "x-amz-copy-source";
 
@@ -221,13 +213,9 @@ fn check_parameter(pair: query::Pair<'_>, allowed: &[&str]) -> Result<(), S3Erro
 /// Checks a header, or a parameter or form field that stands for one.
 fn check_option(name: &str, value: &[u8]) -> Result<(), S3Error> {
     let name = name.to_ascii_lowercase();
-    let is_allowed = if let Some(metadata) = name.strip_prefix("x-amz-meta-") {
-        // MinIO unpacks such an upload into keys that the archive names.
-        metadata != "snowball-auto-extract"
-    } else {
-        !gives_access(&name, value)
-            && !name.ends_with("copy-source")
-            && !REFUSED_OPTIONS.iter().any(|part| name.contains(part))
-    };
+    let is_refused = gives_access(&name, value)
+        || name.ends_with("copy-source")
+        || REFUSED_OPTIONS.iter().any(|part| name.contains(part));
+    let is_allowed = !is_refused || name.starts_with("x-amz-meta-");
     if is_allowed { Ok(()) } else { Err(refusal(NOT_AN_OBJECT_OPERATION)) }
 }
