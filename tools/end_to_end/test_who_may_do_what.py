@@ -1,14 +1,18 @@
-"""Tries every route of a lake with every kind of credential, against the table in SECURITY.md.
+"""Tries every route of a lake with every kind of credential, against the tables in SECURITY.md.
 
 A caller is admitted unless the response refuses its credentials or rights. The requests are only as valid as they must be to get that far.
 """
 
 import base64
+import contextlib
 import dataclasses
 import fnmatch
 import hashlib
+import hmac
 import json
 import re
+import socket
+import time
 import tomllib
 
 import botocore.auth
@@ -19,12 +23,14 @@ import requests
 import urllib3
 
 from lakehouse import postgres
-from lakehouse.admin_token import generated_token
-from lakehouse.cluster import wait_until
+from lakehouse.admin_token import SHARED_TOKEN, generated_token
+from lakehouse.cluster import WAIT_SECONDS_MAX, wait_until
+from lakehouse.process import free_ports
 from lakehouse.recorder import REPOSITORY
-from lakehouse.routes import every_route
+from lakehouse.routes import Route, every_route
 from lakehouse.scoped import READ_WRITE, Scoped
 from lakehouse.up import Up
+from lakehouse.workers import archive
 
 pytestmark = pytest.mark.usefixtures("needs_node")
 
@@ -34,7 +40,7 @@ KEYS = {
     "limited": {"mode": "admin", "buckets": ["lake", "other"]},
     "admin": {"mode": "admin"},
 }
-# The table's columns, each with the callers that it stands for. The weakest come first, as the others delete things.
+# The table's columns, each with the callers that it stands for.
 COLUMNS = {
     "None": ["nobody", "wrong secret", "wrong token"],
     "Token": ["admin token"],
@@ -44,6 +50,16 @@ COLUMNS = {
     "`read_write`": ["read_write"],
     "Limited": ["limited"],
     "`admin`": ["admin"],
+}
+# The callers for the table of further credentials.
+FURTHER = {
+    "A run in progress": "run",
+    "A live replica": "replica",
+    "The catalog's OAuth2 token for an `admin` key": "catalog token",
+    "The token of a Flight handshake": "flight token",
+    "A sign-in with the admin token": "token's session",
+    "A signature with the admin token": "token's signature",
+    "A signature with `hint_secret`": "hint signature",
 }
 # Method and target. OBJECT is a key in the table's folder, and FOLDER that folder. The bucket `other` has no system objects.
 S3_REQUESTS = {
@@ -101,17 +117,41 @@ BODIES = {
     "POST /v1/queues/{name}/ack": {"group": "g", "receipt": "1.a"},
     "POST /v1/queues/{name}/seek": {"group": "g", "to": "earliest"},
 }
+ADMIN = ("admin", "admin-secret")
+GRANTS = 'grants = {write = ["n.t"], queues = ["q"]}'
+# It responds with its credentials.
+CONTAINER = """
+import http.server, os
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        token = os.environ["NILAS_TOKEN"].encode()
+        self.send_response_only(200)
+        self.send_header("Content-Length", str(len(token)))
+        self.end_headers()
+        self.wfile.write(token)
+
+http.server.ThreadingHTTPServer((os.environ.get("HOST", "0.0.0.0"), int(os.environ["PORT"])), Handler).serve_forever()
+"""
 
 
-def documented_rows():
-    """Each row's port, its patterns, and the columns that it admits."""
+def documented_tables():
+    """The rows for default settings, those for `server.admin_token`, and those of the further credentials.
+
+    Each has its ports and its patterns. Then come the callers that it admits, or a further caller and the one that it counts as.
+    """
     section = (REPOSITORY / "SECURITY.md").read_text().partition("## Who may do what")[2].partition("\n## ")[0]
-    header, _, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in section.splitlines() if line.startswith("|"))
-    assert header[2:] == list(COLUMNS)
-    return [
-        (row[0], re.findall(r"`([^`]+)`", row[1]), {name for name, cell in zip(COLUMNS, row[2:], strict=True) if cell})
-        for row in rows
-    ]
+    tables = []
+    for text in (it for it in section.split("\n\n") if it.startswith("|")):
+        header, _, *lines = ([cell.strip() for cell in line.split("|")[1:-1]] for line in text.splitlines())
+        tables.append([])
+        for ports, patterns, *cells in lines:
+            if header[2:] == list(COLUMNS):
+                callers = {it for column, cell in zip(COLUMNS.values(), cells, strict=True) if cell for it in column}
+            else:
+                callers = (FURTHER[cells[0]], COLUMNS[cells[1]][0])
+            tables[-1].append((ports, re.findall(r"`([^`]+)`", patterns), callers))
+    return tables
 
 
 def row_of(route, rows):
@@ -123,35 +163,104 @@ def row_of(route, rows):
     return None
 
 
-class Lake:
-    """A lake with the table `n.t`, and each caller's credentials: a key, or an `Authorization` header."""
+def admitted_callers(route, rows, further):
+    callers = set(rows[row_of(route, rows)][2])
+    for row in further:
+        caller, counts_as = row[2]
+        if counts_as in callers or row_of(route, [row]) is not None:
+            callers.add(caller)
+    return callers
 
-    def __init__(self, up, session_secret):
-        self.http = requests.Session()
+
+@dataclasses.dataclass(frozen=True)
+class Signature:
+    """That of a commit hint. It covers the body, or else the path."""
+
+    secret: str
+
+    def header(self, request):
+        now, content = int(time.time()), request.data or urllib3.util.parse_url(request.url).path.encode()
+        return f"t={now},v1={hmac.digest(self.secret.encode(), b'%d.%s' % (now, content), 'sha256').hex()}"
+
+
+class Lake:
+    """A lake with the table `n.t`, and each caller's credentials: a key, an `Authorization` header or a `Signature`."""
+
+    def __init__(self, up, proxy_url, stack):
+        self.up, self.http = up, requests.Session()
         # A server may close a connection after a refusal, which would fail the next request on it.
         self.http.headers["Connection"] = "close"
         self.http.trust_env = False
-        self.urls = {"S3": up.info["s3"], "Admin": up.info["admin"], "Query": up.info["sql"], "Platform": up.info["platform"]}
-        key = ("admin", "admin-secret")
+        ports = {"S3": "s3", "Admin": "admin", "Query": "sql", "Platform": "platform", "Gateway": "gateway"}
+        self.urls = {port: up.info[name] for port, name in ports.items()} | {"Proxy": proxy_url}
+        settings = tomllib.loads((up.directory / "nilas.toml").read_text())
         up.sql("CREATE SCHEMA n")
         up.sql("CREATE TABLE n.t (id BIGINT)")
-        wait_until(lambda: self.http.get(f"{up.info['platform']}/v1/runs", auth=key).ok, up.child.text)
-        [vended] = self.http.get(f"{up.info['catalog']}/v1/namespaces/n/tables/t/credentials", auth=key).json()[
-            "storage-credentials"
-        ]
-        self.folder = vended["prefix"].removeprefix("s3://lake/").rstrip("/") + "/"
+        wait_until(lambda: self.http.get(f"{up.info['platform']}/v1/runs", auth=ADMIN).ok, up.child.text)
+        # The proxy passes on no commit before the node's store is ready.
+        commit = f"{proxy_url}/v1/transactions/commit"
+        wait_until(lambda: self.http.post(commit, json={"table-changes": [COMMIT]}).status_code == 401, up.child.text)
+        loaded = self.http.get(f"{up.info['catalog']}/v1/namespaces/n/tables/t/credentials", auth=ADMIN).json()
+        self.folder = loaded["storage-credentials"][0]["prefix"].removeprefix("s3://lake/").rstrip("/") + "/"
+        scoped = {"scoped": Scoped.vended(loaded), "run": self.start_run(stack), "replica": self.start_replica()}
+        for caller, subject in {"ended run": "run:other:1:1", "removed replica": "replica:other:1"}.items():
+            grant = ("lake", self.folder, READ_WRITE)
+            scoped[caller] = Scoped.issue(grant, secret=settings["auth"]["session_secret"], subject=subject)
+        oauth2 = self.post("Platform", "/catalog/v1/oauth/tokens", data={"grant_type": "client_credentials"})
+        with self.post("Query", "/arrow.flight.protocol.FlightService/Handshake", stream=True) as handshake:
+            flight_token = handshake.headers["authorization"]
         self.callers = {
             "nobody": "",
             "wrong secret": ("admin", "guess"),
             "wrong token": "Bearer guess",
-            "admin token": f"Bearer {generated_token(up.info['admin'])}",
-            "session": "Session " + self.http.post(f"{up.info['sql']}/dashboard/session", auth=key).json()["token"],
-            "scoped": tuple(vended["config"][f"s3.{name}"] for name in ("access-key-id", "secret-access-key", "session-token")),
-        } | {name: (name, f"{name}-secret") for name in KEYS}
-        for caller, subject in {"ended run": "run:other:1:1", "removed replica": "replica:other:1"}.items():
-            self.callers[caller] = dataclasses.astuple(
-                Scoped.issue(("lake", self.folder, READ_WRITE), secret=session_secret, subject=subject)
-            )
+            "session": "Session " + self.post("Query", "/dashboard/session").json()["token"],
+            "catalog token": "Bearer " + oauth2.json()["access_token"],
+            "flight token": flight_token,
+            "hint signature": Signature(settings["catalog"][0]["hint_secret"]),
+        }
+        self.callers |= {name: dataclasses.astuple(it) for name, it in scoped.items()}
+        self.callers |= {name: (name, f"{name}-secret") for name in KEYS}
+        self.use_token(generated_token(up.info["admin"]))
+
+    def post(self, port, path, **options):
+        response = self.http.post(self.urls[port] + path, **{"auth": ADMIN, "timeout": 60} | options)
+        assert response.ok, response.text
+        return response
+
+    def start_run(self, stack):
+        """The run reports its credentials, and lasts until `stack` closes its connection."""
+        listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        listener.settimeout(WAIT_SECONDS_MAX)
+        record = f'name = "job"\nkind = "worker"\nmain = "run"\nnetwork = "host"\n{GRANTS}'
+        script = f'exec 3<>/dev/tcp/127.0.0.1/{listener.getsockname()[1]}; echo "$NILAS_TOKEN" >&3; read -r _ <&3 || true'
+        self.post("Platform", "/v1/deployments", data=archive(record, {"run": f"#!/bin/bash\n{script}\n"}))
+        self.post("Platform", "/v1/deployments/job/runs", json={"data": None})
+        connection = stack.enter_context(listener.accept()[0])
+        with connection.makefile() as lines:
+            return Scoped.of_bearer(lines.readline().strip())
+
+    def start_replica(self):
+        def call():
+            return self.http.get(self.urls["Gateway"], auth=ADMIN, headers={"Host": "app.localhost"})
+
+        record = f'name = "app"\nkind = "container"\nmain = "server.py"\n{GRANTS}'
+        self.post("Platform", "/v1/deployments", data=archive(record, {"server.py": CONTAINER}))
+        wait_until(lambda: call().ok, self.up.child.text)
+        return Scoped.of_bearer(call().text)
+
+    def use_token(self, token):
+        header = f"Bearer {token}"
+        session = self.post("Admin", "/dashboard/session", auth=None, headers={"Authorization": header}).json()["token"]
+        self.callers |= {"admin token": header, "token's session": f"Session {session}", "token's signature": Signature(token)}
+
+    def configure_token(self):
+        """Sets `server.admin_token`, after which the generated token is a wrong one."""
+        file = self.up.directory / "nilas.toml"
+        file.write_text(file.read_text().replace("[server]\n", f'[server]\nadmin_token = "{SHARED_TOKEN}"\n'))
+        metrics = [Route(port, "GET /metrics") for port in ("Admin", "Query", "Platform")]
+        wait_until(lambda: not any(self.outcome(route, "nobody")[0] for route in metrics), self.up.child.text)
+        self.callers["wrong token"] = self.callers["admin token"]
+        self.use_token(SHARED_TOKEN)
 
     def build(self, route):
         """The request, and the service for which keys sign it, if they do."""
@@ -170,13 +279,12 @@ class Lake:
             service = "s3"
         else:
             method, template = route.request.split()
-            values = {
-                "namespace": "n",
-                "table": "t",
-                "name": "n.t" if route.port == "Query" else "absent",
-                "method": "ListActions",
-            }
+            # The run and the replica must outlast the requests, so none names them or deletes their queue.
+            name = "n.t" if route.port == "Query" else "q" if template.startswith("/v1/queues/{name}/") else "absent"
+            values = {"namespace": "n", "table": "t", "name": name, "id": "999999"}
             target = re.sub(r"{\*?(\w+)}", lambda match: values.get(match[1], "1"), template)
+            target = target.removeprefix("/catalog") if route.port == "Proxy" else target
+            headers |= {"Host": "app.localhost"} if route.port == "Gateway" else {}
             service = "s3vectors" if re.fullmatch(r"/[A-Z]\w+", target) else None
         if target.endswith("/oauth/tokens"):
             headers, body = {"Content-Type": "application/x-www-form-urlencoded"}, "grant_type=client_credentials"
@@ -192,6 +300,8 @@ class Lake:
                 pass
             case str(header):
                 request.headers["Authorization"] = header
+            case Signature() as signature:
+                request.headers["X-Nilas-Signature"] = signature.header(request)
             case key if route.request == "PostObject":
                 policy = {"expiration": "2999-01-01T00:00:00Z", "conditions": [{"bucket": "lake"}, dict(form)]}
                 request.context |= {"s3-presign-post-fields": form, "s3-presign-post-policy": policy}
@@ -217,6 +327,15 @@ class Lake:
         is_foreign = route.port == "S3" and status == 400 and isinstance(self.callers[caller], str)
         return not (is_refused or is_foreign or (route.request, caller, status) == HIDDEN), f"{status} {text[:150]}"
 
+    def wrong_outcomes(self, cases):
+        """Each case is a route, a caller, and whether that should be admitted."""
+        wrong = []
+        for route, caller, expected in cases:
+            is_admitted, response = self.outcome(route, caller)
+            if is_admitted != expected:
+                wrong.append(f"{route.port} {route.request} {'admits' if is_admitted else 'refuses'} {caller}: {response}")
+        return wrong
+
 
 @pytest.fixture
 def lake(tmp_path):
@@ -227,26 +346,45 @@ def lake(tmp_path):
     )
     (tmp_path / "keys.toml").write_text("".join(lines))
     variables = {"NILAS_AUTH_CREDENTIALS_FILE": str(tmp_path / "keys.toml"), "NILAS_MONITORING_ADMIN_IDLE_CPU_PERCENT": "100"}
-    with Up(tmp_path / "lake", variables=variables) as up:
-        yield Lake(up, tomllib.loads((tmp_path / "lake" / "nilas.toml").read_text())["auth"]["session_secret"])
+    proxy = f"127.0.0.1:{free_ports(1)[0]}"
+    with Up(tmp_path / "lake", variables=variables | {"NILAS_CATALOG_PROXY_LISTEN": proxy}) as up, contextlib.ExitStack() as stack:
+        yield Lake(up, f"http://{proxy}", stack)
 
 
-def test_the_table_has_every_route_and_no_pattern_without_one():
-    routes, rows = every_route(), documented_rows()
+def cases(routes, rows, further, callers):
+    """What is open to nobody in particular is tried only once, since it may end a session."""
+    for route in routes:
+        admitted = admitted_callers(route, rows, further)
+        yield from ((route, caller, caller in admitted) for caller in (["nobody"] if "nobody" in admitted else callers))
+
+
+def harmless_first(case):
+    """The table must outlast all other requests to the catalog, and the admin port can stop the node's store."""
+    route, _, is_admitted = case
+    is_drop = route.request.startswith("DELETE /catalog")
+    return route.port == "Admin", is_drop, is_drop and is_admitted, route.request if is_drop else ""
+
+
+def test_the_tables_have_every_route_and_no_pattern_without_one():
+    routes, (rows, with_token, further) = every_route(), documented_tables()
     assert [route for route in routes if row_of(route, rows) is None] == []
-    for index, (ports, patterns, _) in enumerate(rows):
-        own = [route for route in routes if row_of(route, rows) == index]
-        assert [pattern for pattern in patterns if all(row_of(route, [(ports, [pattern], None)]) is None for route in own)] == []
+    assert {row[2][0] for row in further} == set(FURTHER.values())
+    for table in (rows, with_token, *([row] for row in further)):
+        for index, (ports, patterns, _) in enumerate(table):
+            own = [route for route in routes if row_of(route, table) == index]
+            assert [it for it in patterns if all(row_of(route, [(ports, [it], None)]) is None for route in own)] == []
 
 
 def test_every_route_admits_the_callers_of_its_row_and_no_others(lake):
-    rows, wrong = documented_rows(), []
-    # The table must outlast the other requests.
-    for route in sorted(every_route(), key=lambda route: route.request.startswith("DELETE /catalog")):
-        admitted = rows[row_of(route, rows)][2]
-        for column, callers in ({"None": ["nobody"]} if "None" in admitted else COLUMNS).items():
-            for caller in callers:
-                is_admitted, response = lake.outcome(route, caller)
-                if is_admitted != (column in admitted):
-                    wrong.append(f"{route.port} {route.request} {'admits' if is_admitted else 'refuses'} {caller}: {response}")
+    routes, (rows, with_token, further) = every_route(), documented_tables()
+    callers = [*(it for column in COLUMNS.values() for it in column), *FURTHER.values()]
+    assert set(callers) == set(lake.callers)
+    wrong = lake.wrong_outcomes(sorted(cases(routes, rows, further, callers), key=harmless_first))
     assert not wrong, "\n".join(wrong)
+
+    lake.configure_token()
+    changed = [route for route in routes if row_of(route, with_token) is not None]
+    others = [route for route in routes if route.port == "Admin" and route not in changed]
+    wrong = lake.wrong_outcomes(cases(changed, with_token, further, callers))
+    wrong += lake.wrong_outcomes(cases(others, rows, further, ["wrong token", "admin token", "token's signature"]))
+    assert not wrong, "with server.admin_token:\n" + "\n".join(wrong)

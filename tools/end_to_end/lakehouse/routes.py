@@ -1,4 +1,4 @@
-"""Every route of the S3, admin, query and platform ports, read from the source, so that a test cannot miss a new one."""
+"""Every route of every port that speaks HTTP, read from the source, so that a test cannot miss a new one."""
 
 import dataclasses
 import re
@@ -31,6 +31,7 @@ COMPUTED = {
         ("", r'Method::(\w+) && path == "([^"]+)"', r"\1 /catalog/\2"),
     ],
 }
+FLIGHT_METHODS = "lakehouse/query/src/flight/protocol.rs"
 
 
 @dataclasses.dataclass(frozen=True, order=True)
@@ -48,7 +49,9 @@ def every_route() -> list[Route]:
         for file in (file for folder in folders for file in (REPOSITORY / folder).rglob("*.rs")):
             if "tests" not in file.relative_to(REPOSITORY).with_suffix("").parts:
                 routes.update(Route(port, request) for request in _requests(str(file.relative_to(REPOSITORY))))
-    return sorted(routes)
+    # These two pass on any request: the proxy to the catalog, and the gateway to a container.
+    routes |= {Route("Proxy", it.request) for it in routes if it.port == "Platform" and " /catalog/" in it.request}
+    return sorted(routes | {Route("Gateway", "GET /{*path}")})
 
 
 def _requests(name: str) -> Iterator[str]:
@@ -63,12 +66,20 @@ def _requests(name: str) -> Iterator[str]:
             continue
         # A handler that is made elsewhere gets a POST.
         methods = re.findall(r"\b(get|head|post|put|patch|delete)\(", arguments) or ["post"]
-        yield from (f"{method.upper()} {path[1]}" for method in methods)
+        paths = _flight_paths(path[1]) if path[1].startswith("/arrow.flight.") else [path[1]]
+        yield from (f"{method.upper()} {it}" for method in methods for it in paths)
     for other, pattern, request in COMPUTED.get(name, []):
         source = ((REPOSITORY / name).parent / other).read_text() if other else text
         matches = list(re.finditer(pattern, source))
         assert matches, f"{pattern} finds no routes of {name}"
         yield from (match.expand(request) for match in matches)
+
+
+def _flight_paths(template: str) -> list[str]:
+    service = (REPOSITORY / FLIGHT_METHODS).read_text().partition("impl FlightService for")[2].partition("\n}\n")[0]
+    names = re.findall(r"async fn (\w+)", service)
+    assert names, f"{FLIGHT_METHODS} no longer implements FlightService"
+    return [template.format(method=name.title().replace("_", "")) for name in names]
 
 
 def _arguments(text: str) -> str:

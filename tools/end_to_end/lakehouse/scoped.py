@@ -50,6 +50,12 @@ class Scoped:
         config = loaded["storage-credentials"][0]["config"]
         return cls(config["s3.access-key-id"], config["s3.secret-access-key"], config["s3.session-token"])
 
+    @classmethod
+    def of_bearer(cls, bearer: str) -> Self:
+        token, _, secret_key = bearer.rpartition(".")
+        session = base64.urlsafe_b64decode(token.partition(".")[2][:12])
+        return cls("NILAS" + session[:8].hex().upper(), secret_key, token)
+
     @property
     def bearer(self) -> str:
         return f"{self.token}.{self.secret_key}"
