@@ -171,6 +171,8 @@ def test_nodes_that_start_and_stop_during_an_outage_wait_for_its_end(fleet, fold
 def test_nodes_that_leave_their_logs_with_only_one_member_ask_to_keep_their_stores(fleet, folder):
     """Erasing the stores all the same loses nothing, as long as that member survives."""
     launch(fleet, NAMES, {"write_back.stop_timeout": "5s"})
+    # The cluster is healthy before its last member has a log, and a store without one is not needed.
+    wait_until(lambda: replica_nodes(fleet) == set(NAMES), fleet.describe)
     with fleet.faults(*refused_uploads(folder)):
         objects = write_dirty(fleet, folder, [SMALL] * 40)
         fleet.proxy.play({"fault": "status", "status": 503, "code": "ServiceUnavailable", "prefix": "/"})

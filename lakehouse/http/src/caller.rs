@@ -175,8 +175,8 @@ impl Keys {
                 }
                 Some(Err(error)) if error.code == Code::AccessDenied => {
                     "the access key that obtained these credentials has been revoked or changed, \
-                 this process does not have it, or an older release has vended them; load the \
-                 table again with a valid key"
+                     this process does not have it, or an older release has vended them; load \
+                     the table again with a valid key"
                 }
                 Some(Err(_)) => {
                     "the session token is damaged, or was issued with another auth.session_secret"

@@ -9,6 +9,8 @@ mod hot_object;
 mod isolated_ranges;
 #[path = "field_report/large_file.rs"]
 mod large_file;
+#[path = "field_report/long_reads.rs"]
+mod long_reads;
 #[path = "field_report/small_objects.rs"]
 mod small_objects;
 

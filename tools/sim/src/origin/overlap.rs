@@ -125,8 +125,10 @@ impl SimulatedOrigin {
             let is_anew = history.was_purged(key) || overlap.of_settling.contains(&key);
             (history.readers_share(key), is_anew)
         };
-        let repeated =
-            overlap.under_way.iter().filter(|old| old.is_repeated_by(&new, is_shared, is_anew));
+        let repeated = overlap.under_way.iter().filter(|old| {
+            old.is_repeated_by(&new, is_shared, is_anew)
+                && !old.is_other_part_than(&new, self.block_bytes.get())
+        });
         for old in repeated {
             let what = format!("{:?} of {key:?} {:?} {:?}", new.asker, new.etag, new.range);
             self.report(old.line.clone(), format!("asked twice at once: {what}"));
@@ -220,6 +222,13 @@ impl UnderWay {
                 self.etag == new.etag && common.is_some() && !is_anew
             }
         }
+    }
+
+    /// Whether both may be parts of one long read. All parts but the last have at least a block.
+    fn is_other_part_than(&self, other: &UnderWay, block_bytes: u64) -> bool {
+        self.range.zip(other.range).is_some_and(|(a, b)| {
+            a.intersection(b).is_none() && a.len().max(b.len()) >= block_bytes
+        })
     }
 
     /// What the node asks of its own accord after a write, a HEAD, readers await for so long at most.

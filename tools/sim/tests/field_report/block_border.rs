@@ -33,7 +33,7 @@ fn read_around(stage: &Stage, block: u64, before: u64, after: u64) -> Vec<(i64, 
 }
 
 #[test]
-fn a_range_of_up_to_one_block_takes_one_request_for_what_is_missing() {
+fn a_range_of_up_to_two_blocks_takes_one_request_for_what_is_missing() {
     let (sector, half) = (SECTOR as i64, BLOCK as i64 / 2);
     for shards in 1..=3 {
         let stage = &stage_of(&NodeShape { shards, ..small_shape() });
@@ -44,10 +44,7 @@ fn a_range_of_up_to_one_block_takes_one_request_for_what_is_missing() {
         }
         assert_eq!(read_around(stage, BLOCKS, 1, 50), [(sector, 100)]);
         assert_eq!(read_around(stage, 6, BLOCK / 2, BLOCK / 2), [(half, half)]);
-        assert_eq!(
-            read_around(stage, 8, BLOCK / 2, BLOCK / 2 + 1),
-            [(half, 0), (0, half + sector)]
-        );
+        assert_eq!(read_around(stage, 8, BLOCK / 2, BLOCK + 1), [(half, 2 * half + sector)]);
         // One of the four sectors is cached.
         let expected: [&[_]; 4] = [
             &[(sector, 2 * sector)],
