@@ -36,6 +36,7 @@ use nilas_origin::{AnswerBody, OriginAnswer, OriginError, Signer};
 use crate::object::identity::ObjectName;
 use crate::object::mapping::{Mapping, Subject};
 use crate::owner::fill::schedule::ScheduledFills;
+use crate::owner::fill::span::Gatherings;
 use crate::shares::local::LocalShares;
 
 /// A request for an object's bytes or metadata.
@@ -101,6 +102,7 @@ pub(crate) struct Sources {
     origin: Rc<dyn Source>,
     pub(crate) prefetch: Option<crate::prefetch::Prefetch>,
     pub(crate) fills: ScheduledFills,
+    pub(crate) gatherings: Gatherings,
     pub(crate) shares: LocalShares,
 }
 
@@ -111,6 +113,7 @@ impl Sources {
             origin,
             prefetch: None,
             fills: ScheduledFills::default(),
+            gatherings: Gatherings::default(),
             shares: LocalShares::default(),
         }
     }

@@ -2,6 +2,8 @@
 //! the same places, looked up, filled and fetched ahead by the node's own rules and in its order. One read after the
 //! other, on one connection; the origin answers before the client has read on, and no object ever changes.
 
+use std::collections::VecDeque;
+
 use nilas_base::{ByteRange, HashMap, Monotonic, ShardId};
 use nilas_cache::reading::{
     Arrival, BLOCKS_AHEAD_MAX, Digest16, Era, Geometry, HomeHash, NameRef, Parts, SequentialReads,
@@ -70,6 +72,8 @@ pub struct Player<'a> {
     filling: Vec<(ShardId, FillPermit)>,
     /// What other shards are told to begin, and do not know yet.
     told: Vec<(Want, ByteRange)>,
+    /// Fills that are about to offer a share in their request, and the bytes that follow them.
+    offers: VecDeque<(Want, ByteRange)>,
     /// What the read under way wants of its object.
     wanted: ByteRange,
     reads: u64,
@@ -112,6 +116,7 @@ impl<'a> Player<'a> {
             known: HashMap::default(),
             filling: Vec::new(),
             told: Vec::new(),
+            offers: VecDeque::new(),
             wanted: ByteRange::new(0, 0),
             reads: 0,
             tally: Tally::default(),
@@ -126,6 +131,7 @@ impl<'a> Player<'a> {
         let (object, is_new) = self.object(request);
         let first = self.open(object, is_new);
         self.stream(object, first);
+        self.tell();
         self.end_fills();
         // As a shard does whenever it tells how its memory is used, which it does each second.
         self.stores.iter_mut().for_each(Store::take_returns);
@@ -196,7 +202,7 @@ impl<'a> Player<'a> {
         for part in self.parts(slice, self.wanted.len()) {
             self.prepare(object, part, home);
         }
-        self.tell();
+        self.deliver();
     }
 
     /// What the shard does that serves the connection: piece by piece, the next one looked up while one is sent.
@@ -236,24 +242,33 @@ impl<'a> Player<'a> {
         ByteRange::new(border, first.map_or(border, |first| first.end.max(border)))
     }
 
-    /// Begins the end of a block and the blocks that follow it with one request, for as long as all are missing.
-    fn begin_across(&mut self, first: &Want, mut beyond: ByteRange, may_lead: bool) {
-        let reaches_border = |run: ByteRange, block_bytes| run.end == block_bytes;
-        let run = self.missing(first).filter(|run| reaches_border(*run, self.shape.block_bytes));
-        let mut is_shared = may_lead && run.is_some() && self.begin_missing(first);
-        while is_shared && let Some(next) = self.want(first.object, beyond) {
-            beyond.start += next.range.len();
-            let has_room = self.has_room(&next);
-            let run = self.missing(&next).filter(|run| run.start == 0 && has_room);
-            is_shared = run.is_some_and(|range| self.begin_missing(&Want { range, ..next }));
-            self.begin_ahead(&next);
-            if is_shared {
-                self.tally.origin_requests -= 1;
-                self.store(&next).expect_read(next.id(), 0);
-            }
-            is_shared &= run.is_some_and(|run| reaches_border(run, self.shape.block_bytes));
+    /// Begins the end of a block, if the blocks that follow it can share its request.
+    fn begin_across(&mut self, first: &Want, beyond: ByteRange, may_lead: bool) {
+        let run = self.missing(first).filter(|run| run.end == self.shape.block_bytes);
+        if may_lead && run.is_some() && self.begin_missing(first) {
+            self.offers.push_back((*first, beyond));
+        } else {
+            self.prepare(first.object, beyond, self.owner(first));
         }
-        self.prepare(first.object, beyond, self.owner(first));
+    }
+
+    /// Offers the first block of `beyond` a share in the request of `leader`.
+    fn offer(&mut self, leader: Want, mut beyond: ByteRange) {
+        let Some(next) = self.want(leader.object, beyond) else { return };
+        beyond.start += next.range.len();
+        let has_room = self.has_room(&next);
+        let run = self.missing(&next).filter(|run| run.start == 0 && has_room);
+        let run = run.filter(|&range| self.begin_missing(&Want { range, ..next }));
+        self.begin_ahead(&next);
+        if run.is_some() {
+            self.tally.origin_requests -= 1;
+            self.store(&next).expect_read(next.id(), 0);
+        }
+        if run.is_some_and(|run| run.end == self.shape.block_bytes) {
+            self.offers.push_back((leader, beyond));
+        } else {
+            self.prepare(leader.object, beyond, self.owner(&leader));
+        }
     }
 
     fn missing(&mut self, want: &Want) -> Option<ByteRange> {
@@ -329,10 +344,18 @@ impl<'a> Player<'a> {
     }
 
     /// What other shards were told arrives.
+    fn deliver(&mut self) {
+        for (want, overhang) in std::mem::take(&mut self.told) {
+            self.begin_part(&want, overhang);
+        }
+    }
+
+    /// The same, and all that follows from it.
     fn tell(&mut self) {
-        while !self.told.is_empty() {
-            for (want, overhang) in std::mem::take(&mut self.told) {
-                self.begin_part(&want, overhang);
+        while !self.told.is_empty() || !self.offers.is_empty() {
+            self.deliver();
+            if let Some((leader, beyond)) = self.offers.pop_front() {
+                self.offer(leader, beyond);
             }
         }
     }

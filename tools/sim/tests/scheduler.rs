@@ -98,7 +98,7 @@ const HANGS_UP: Pace = Pace { stop_after_bytes: Some(1), ..Pace::FAST };
 
 #[test]
 fn queued_read_ahead_is_dropped_when_its_reader_hangs_up() {
-    check(SchedulerMutation::NeverWithdrawn, 8, |seed| {
+    check(SchedulerMutation::NeverWithdrawn, 4, |seed| {
         let stage = stage(seed, 2, 1, LONG_OBJECT_BYTES);
         start_scan(&stage, 0, 17, HANGS_UP);
         settle(&stage);

@@ -25,7 +25,7 @@ const EXACT_RANGE_AHEAD_BLOCKS: u64 = 16;
 /// With `cache.prefetch`, a GET may cost this much more. The node as a whole gets it only once.
 const HEAD_START_BLOCKS: u64 = 16;
 /// The origin may serve this multiple of the clients' requests, plus one for each part that they take.
-const REQUESTS_MULTIPLE: u64 = 3;
+const REQUESTS_MULTIPLE: u64 = 2;
 const PART_BLOCKS: u64 = 4;
 /// How long after the origin's last refusal a prefix counts as throttled.
 const THROTTLED_TIME: Duration = Duration::from_secs(5);

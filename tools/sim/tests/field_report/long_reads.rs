@@ -48,6 +48,18 @@ fn a_range_takes_one_round_trip_whether_its_object_is_new_fresh_or_to_be_revalid
 }
 
 #[test]
+fn concurrent_readers_of_a_range_share_its_parts() {
+    for shards in 1..=3 {
+        let stage = stage_of(&NodeShape { shards, ..small_shape() }, DISTANT);
+        stage.play(0, stage.ask("HEAD", 0));
+        let asks = (0..10).map(|_| stage.range(0, BLOCK, 16 * BLOCK)).collect();
+        assert_eq!(stage.play_together(0, asks), 10);
+        let count = stage.origin.count.borrow();
+        assert_eq!((count.ranges.len(), count.body_bytes), (6, 16 * BLOCK), "{shards} shards");
+    }
+}
+
+#[test]
 fn a_download_takes_one_request_for_four_blocks() {
     let stage = stage_of(&small_shape(), DISTANT);
     let (requests, _) = cost(&stage, 0, LENGTH);

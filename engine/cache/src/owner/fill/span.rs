@@ -5,12 +5,13 @@
 //! has the next owners reserve memory for as long as their bytes are missing too, and sends one request for them all.
 //! The response body then passes from owner to owner. What the request does not cover is announced as a new part.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 
-use nilas_base::ByteRange;
+use nilas_base::{ByteRange, HashMap};
 use nilas_origin::{AnswerBody, Class, Ticket};
 use nilas_shards::protection::Protection;
-use nilas_shards::store::FillPermit;
+use nilas_shards::store::{BlockId, FillPermit};
 use tokio::sync::oneshot;
 
 use super::ahead::{begin_ahead, has_room_ahead, prepare_part};
@@ -24,6 +25,11 @@ use crate::owner::disk;
 use crate::prefetch;
 use crate::shard::Shard;
 use crate::telemetry::sizing;
+
+/// The blocks whose leaders are still making their offers, with the overhangs that other readers have announced meanwhile.
+/// Those wait, because they would overtake the offers and divide the request.
+#[derive(Default)]
+pub(crate) struct Gatherings(RefCell<HashMap<BlockId, Vec<(BlockWant, ByteRange)>>>);
 
 /// The fills in the following blocks, which wait for the rest of a response. Dropping this cancels them.
 pub(super) struct Followers {
@@ -93,8 +99,13 @@ pub(super) fn lead_or_announce(
         && let Some(permit) = reserve(shard, first, run)
     {
         let ticket = shard.sources.fills.add(first, permit.run(), class, None);
+        shard.sources.gatherings.0.borrow_mut().entry(first.id()).or_default();
         shard.spawn(lead(Rc::clone(shard), first.clone(), permit, ticket, beyond));
         return Some(run);
+    }
+    if let Some(waiting) = shard.sources.gatherings.0.borrow_mut().get_mut(&first.id()) {
+        waiting.push((first.clone(), beyond));
+        return None;
     }
     prepare_part(shard, first, beyond);
     None
@@ -131,6 +142,10 @@ async fn lead(
     let leader = (ticket.class() != Class::Demand)
         .then(|| BlockWant { range: permit.run(), ..want.clone() });
     let followers = gather(&shard, &want, leader, beyond).await;
+    let waiting = shard.sources.gatherings.0.borrow_mut().remove(&want.id());
+    for (first, beyond) in waiting.into_iter().flatten() {
+        prepare_part(&shard, &first, beyond);
+    }
     fetch_and_end(&shard, &want, permit, ticket, followers).await;
 }
 
@@ -165,6 +180,7 @@ async fn gather(
 pub(crate) fn serve_offer(shard: &Rc<Shard>, offer: &mut AdoptCall, leader: Option<BlockWant>) {
     let want = offer.want.clone();
     let usage = shard.owner.stores.borrow_mut().of(want.class).usage();
+    shard.sources.fills.add_reader(&want);
     let mut adopted = None;
     if let Some(run) = run_to_fetch(shard, &want)
         && run.start == want.range.start
