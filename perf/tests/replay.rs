@@ -110,6 +110,14 @@ impl Case {
             if next.range.end == next.length && next.range.len() > self.block_bytes / 2 {
                 continue;
             }
+            // Nor has it the account on which a long first read from an object's start depends.
+            let is_new = requests.iter().all(|it: &Request| it.object != next.object);
+            if is_new
+                && next.range.start < self.sector_bytes
+                && next.range.len() > 2 * self.block_bytes
+            {
+                continue;
+            }
             if self.shards > 1 && ends.contains(&(next.object, next.range.start)) {
                 continue;
             }

@@ -180,17 +180,25 @@ impl<'a> Player<'a> {
         leases
     }
 
-    /// The question that tells of an object brings bytes along.
+    /// The requests that open an object bring bytes along. The node is taken to afford the later parts of a long read,
+    /// unless that starts with the object.
     fn ask_first(&mut self, object: Object) {
         let MemoryShape { block_bytes, sector_bytes, .. } = self.shape;
-        let wanted = (self.wanted.start, self.wanted.end);
-        let asked = first_question(wanted, block_bytes, sector_bytes);
-        let mut asked = ByteRange::new(asked.start, asked.end.min(object.length));
-        while let Some(want) = self.want(object, asked) {
-            asked.start += want.range.len();
-            self.begin_missing(&want);
+        let (wanted, sectors) = (self.wanted, self.wanted.rounded_out(sector_bytes));
+        let first = first_question((wanted.start, wanted.end), block_bytes, sector_bytes);
+        let mut requests = vec![first];
+        if first.end < wanted.end && sectors.start > 0 {
+            let limit = sectors.start + (u64::from(BLOCKS_AHEAD_MAX) + 1) * block_bytes;
+            requests = self.parts(sectors, wanted.len()).up_to(limit).collect();
         }
-        self.tally.origin_requests = self.tally.origin_requests.min(1);
+        for asked in &requests {
+            let mut asked = ByteRange::new(asked.start, asked.end.min(object.length));
+            while let Some(want) = self.want(object, asked) {
+                asked.start += want.range.len();
+                self.begin_missing(&want);
+            }
+        }
+        self.tally.origin_requests = self.tally.origin_requests.min(requests.len() as u64);
     }
 
     /// Fetches ahead of a reader who reads on where another read ended.
