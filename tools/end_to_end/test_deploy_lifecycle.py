@@ -7,6 +7,7 @@ import uuid
 
 import pytest
 
+from lakehouse.admin_token import SHARED_TOKEN
 from lakehouse.auto_scaling import HOOKS, GroupInstance
 from lakehouse.cluster import wait_until
 from lakehouse.deployment import DEPLOY, SECRETS, SMALL, Host
@@ -18,13 +19,13 @@ from lakehouse.write_back import NAMES, WriteBackCluster, refused_uploads
 pytestmark = pytest.mark.usefixtures("needs_node")
 
 HEARTBEAT = "RecordLifecycleActionHeartbeat"
-KEYS = {"cluster.warm_window": "0s", "write_back.stop_timeout": "5s"}
+KEYS = {"cluster.warm_window": "0s", "write_back.stop_timeout": "5s", "server.admin_token": SHARED_TOKEN}
 PEER = "127.0.0.2"
 
 
 def instance_of(node, folder, state):
-    """The program needs a token file, which the nodes of the fixtures do not have."""
-    (folder / "token").write_text("any")
+    """The program reads the token from a file."""
+    (folder / "token").write_text(SHARED_TOKEN)
     config = folder / "lifecycle.toml"
     config.write_text(f'server.admin_token_file = "{folder}/token"\n' + (folder / "nilas.toml").read_text())
     return GroupInstance(node, config, state)
@@ -80,7 +81,7 @@ def test_the_last_store_is_kept_until_its_backlog_is_uploaded_even_if_its_node_w
             if kind == "single":
                 keys = {"path": cluster.store("a"), "bytes": "256MiB", "layout": f"{OBJECT_BUCKET}/{cluster.layout_key}"}
                 folder = tmp_path / "single"
-                node = Node(cluster.origin, folder, {f"write_back.{key}": value for key, value in keys.items()})
+                node = Node(cluster.origin, folder, {f"write_back.{key}": value for key, value in keys.items()} | {"server.admin_token": SHARED_TOKEN})
             with instance_of(node, folder, "Terminating:Wait") as instance:
                 instance.wait_for_call(HEARTBEAT)
                 wait_until(node.is_running, instance.describe)

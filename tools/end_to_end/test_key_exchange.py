@@ -154,6 +154,8 @@ for extension in ("httpfs", "avro", "iceberg", "aws"):
     connection.load_extension(extension)
 connection.execute(f"ATTACH '' AS lake (TYPE iceberg, ENDPOINT '{catalog}', TOKEN 'engine', ACCESS_DELEGATION_MODE 'none')")
 connection.execute("SET enable_external_file_cache = false")
+# On a busy machine, it would be printed between the results.
+connection.execute("SET enable_progress_bar = false")
 
 def count_rows(name):
     # With REFRESH auto instead, DuckDB 1.5.5 deadlocks when it retries the read of a manifest.
