@@ -14,6 +14,7 @@ Each round looks at the current state and takes one step, so a failed step is si
 
 import argparse
 import functools
+import hmac
 import http.client
 import json
 import pathlib
@@ -110,17 +111,23 @@ class Node:
         self._port = settings["server"]["admin"].rpartition(":")[2]
         self._token = pathlib.Path(settings["server"]["admin_token_file"]).read_text().strip()
 
-    def admin(self, method: str, path: str, address: str = "127.0.0.1") -> str | None:
+    def admin(self, method: str, path: str) -> str | None:
         """The body of a successful response."""
         headers = {"Authorization": f"Bearer {self._token}", "Content-Type": "application/json"}
+        return self._request(method, "127.0.0.1", path, headers)
+
+    def status(self, address: str = "127.0.0.1") -> dict[str, Any]:
+        """The write-back status as a member sees it. Empty if the member does not respond."""
+        # The connection is not encrypted, so it gets a signature instead of the token.
+        path, now = "/admin/write-back", int(time.time())
+        signature = hmac.digest(self._token.encode(), f"{now}.{path}".encode(), "sha256").hex()
+        return json.loads(self._request("GET", address, path, {"X-Nilas-Signature": f"t={now},v1={signature}"}) or "{}")
+
+    def _request(self, method: str, address: str, path: str, headers: dict[str, str]) -> str | None:
         try:
             return request(method, f"http://{address}:{self._port}{path}", headers)
         except ERRORS:
             return None
-
-    def status(self, address: str = "127.0.0.1") -> dict[str, Any]:
-        """The write-back status as a member sees it. Empty if the member does not respond."""
-        return json.loads(self.admin("GET", "/admin/write-back", address) or "{}")
 
     def store_state(self, status: dict[str, Any]) -> str | None:
         """None if the status does not count this node among the live members."""

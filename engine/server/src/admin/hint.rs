@@ -75,13 +75,16 @@ pub(super) async fn refresh(State(state): State<Arc<AdminState>>, request: Reque
     }
 }
 
-/// Whether this is a request for heat whose path and query are signed with the token, as `nilas-query` sends it.
-pub(super) fn is_signed_heat_request(
+/// The reports that other machines read with a signature, so that the token need not travel.
+const SIGNED_REPORTS: [&str; 2] = ["/admin/heat", "/admin/write-back"];
+
+/// Whether this is a request for such a report, whose path and query are signed with the token.
+pub(super) fn is_signed_report_request(
     request: &Request,
     token: &Secret,
     now: nilas_base::UnixMillis,
 ) -> bool {
-    let target = request.uri().path_and_query().filter(|it| it.path() == "/admin/heat");
+    let target = request.uri().path_and_query().filter(|it| SIGNED_REPORTS.contains(&it.path()));
     target.is_some_and(|it| {
         check_token(request.headers(), it.as_str().as_bytes(), token, now).is_ok()
     })

@@ -113,7 +113,8 @@ fn refusal(state: &AdminState, request: &Request) -> Option<Response> {
         return sign_in::refusal(state, holder);
     }
     let (token, headers) = (state.token(), request.headers());
-    if bears(headers, &token) || hint::is_signed_heat_request(request, &token, state.clock.wall()) {
+    if bears(headers, &token) || hint::is_signed_report_request(request, &token, state.clock.wall())
+    {
         return None;
     }
     let message = if state.has_configured_token() {
