@@ -53,7 +53,10 @@ pub(super) fn check_sources(
         let source = parse_copy_source(value).map_err(|_| refusal(BAD_SOURCE))?;
         // An origin may parse the value as a URL, or decode it twice, and so resolve the dots to another place.
         if source.key.contains(['?', '#', '%']) && may_climb(&source.key) {
-            return Err(refusal(BAD_SOURCE));
+            let path = source.key.split(['?', '#']).next().unwrap_or_default();
+            for key in [path.into(), decoded(path), decoded(&source.key)] {
+                check(&CopySource { key: key.into_owned(), ..source.clone() })?;
+            }
         }
         check_id(source.version_id.as_deref().unwrap_or_default())?;
         check(&source)
@@ -114,6 +117,7 @@ mod tests {
             ("PUT /b/t/k?X-Amz-Copy-Source=b/_nilas/k", false),
             ("PUT /b/t/k | x-goog-copy-source: b/_nilas/k", false),
             ("PUT /b/t/k | x-amz-copy-source: b/t/%252E%252E/_nilas/k", false),
+            ("PUT /b/t/k | x-amz-copy-source: b/t/path=a%252F..%252Fb/k", true),
             ("PUT /b/t/k | x-amz-copy-source: b/t/k?versionId=%2F..%2F..%2F_nilas", false),
             ("PUT /b/t/k | x-amz-meta-symlink: b/_nilas/k", true),
             ("PUT /b/t/k | X-Amz-Meta-Snowball-Auto-Extract: true", false),

@@ -12,6 +12,7 @@ use nilas_net::target::Target;
 use nilas_net::{Code, S3Error};
 use nilas_origin::Signer;
 
+use super::scope::{UNREADABLE_LIST, refusal};
 use super::{
     Account, KeysInBody, Limits, Mode, Scope, ScopedSession, SystemFolders, VendedTable, acl,
     indirect,
@@ -99,6 +100,11 @@ impl Grant {
     /// Checks the ID of a version in the body of a request.
     pub fn admits_version(&self, id: &str) -> Result<(), S3Error> {
         if self.is_confined() { indirect::check_id(id) } else { Ok(()) }
+    }
+
+    /// Checks a list of deletes that cannot be parsed here, although the origin may find keys and IDs in it.
+    pub fn admits_unparsed_list(&self) -> Result<(), S3Error> {
+        if self.is_confined() { Err(refusal(UNREADABLE_LIST)) } else { Ok(()) }
     }
 
     /// The origin decides for a holder with an identity of its own.

@@ -57,6 +57,9 @@ pub(super) fn authorise(request: &Request<'_>, touched: &Touched<'_>) -> Result<
         // The key in the path was checked with the head.
         Touched::Nothing | Touched::Key(_) => Ok(()),
         Touched::Bucket(_) if request.classified.operation == Operation::CreateBucket => Ok(()),
+        Touched::Bucket(_) if request.classified.operation == Operation::DeleteObjects => {
+            grant.admits_unparsed_list()
+        }
         Touched::Keys(_, keys) => {
             keys.iter().try_for_each(|key| grant.protected.check(bucket, Some(key.as_str())))
         }
