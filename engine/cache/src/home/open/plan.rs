@@ -258,11 +258,11 @@ fn request_range(
         RangeForm::Other => return None,
     };
     let (start, end) = match single {
-        SingleRange::Last { length } => {
+        SingleRange::Last { length } if length <= FIRST_BODY_BYTES_MAX => {
             // Extend the suffix so that it includes a sector border at or before the first wanted byte.
-            let length = (length.saturating_add(sector_bytes) - 1).min(FIRST_BODY_BYTES_MAX);
-            return Some(Some(SingleRange::Last { length }));
+            return Some(Some(SingleRange::Last { length: length + sector_bytes - 1 }));
         }
+        SingleRange::Last { .. } => return None,
         SingleRange::From { first } => (first, u64::MAX),
         SingleRange::FromTo { first, last } => (first, last.saturating_add(1)),
     };
