@@ -125,6 +125,7 @@ def test_an_adoption_is_refused_while_the_former_node_has_a_client(origin, tmp_p
         assert f"{first.prefix}disk/adoption" not in first.objects("disk")
 
 
+@pytest.mark.long
 def test_a_node_that_was_cut_off_does_not_take_a_device_from_its_working_owner(origin, tmp_path):
     with LinkedBlockCluster(origin, tmp_path, {"cluster.peer_timeout": None}) as cluster:
         cluster.form("a", "b", "c")

@@ -286,6 +286,7 @@ def test_registering_checks_the_file_and_trusts_no_path_in_it(lake, space):
     assert on_disk(lake, other["metadata-location"]).exists()
 
 
+@pytest.mark.long
 def test_old_metadata_files_are_deleted(lake, space):
     succeeded(space.create("t"))
     # Together these are more commits than the 256 whose IDs the catalog's state keeps.

@@ -94,6 +94,7 @@ class Race:
         return {key for key, (tables, status) in self.outcomes.copy().items() if table in tables and status in statuses}
 
 
+@pytest.mark.sample("directory-6")
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("kills", [6, pytest.param(100, marks=pytest.mark.long)])
 @pytest.mark.parametrize("store", ["directory", "seaweed"])

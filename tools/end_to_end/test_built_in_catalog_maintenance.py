@@ -178,6 +178,7 @@ def test_an_append_whose_parent_has_expired_is_applied_once(lake):
     assert table.rows() == [1, 2, 3]
 
 
+@pytest.mark.sample("1")
 @pytest.mark.parametrize("version", ["1", "2", "3"])
 def test_a_compaction_passes_appends_but_no_delete(lake, duckdb, version):
     table = Table(lake, properties={"format-version": version})

@@ -168,6 +168,7 @@ def test_a_key_is_not_given_again_after_a_refusal_or_for_another_grant(lake: Lak
         assert session(node.url) != earlier, fields
 
 
+@pytest.mark.sample("authorisation_ttl-no ETag")
 @pytest.mark.parametrize("has_etag", [False, True], ids=["no ETag", "ETag"])
 @pytest.mark.parametrize(("ttl", "key_seconds"), [("2s", 3600), ("1h", 4)], ids=["authorisation_ttl", "half of its life"])
 def test_a_key_is_given_again_for_a_limited_time(lake: Lake, tmp_path: pathlib.Path, has_etag: bool, ttl: str, key_seconds: int) -> None:

@@ -246,6 +246,7 @@ def test_colours_on_a_terminal(flags, variables, is_coloured):
         assert terminal.wait() == 0 and bool(COLOUR.search(terminal.output)) == is_coloured
 
 
+@pytest.mark.long
 def test_commands_print_json_and_plain_text_and_survive_a_closed_pipe(start, disk, tmp_path):
     node = start(disk)
     options = {"env": environment(node.endpoint), "cwd": tmp_path}

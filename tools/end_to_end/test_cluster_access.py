@@ -158,6 +158,7 @@ def read_in_session(node, session, key):
     return response.code or response.body
 
 
+@pytest.mark.long
 def test_rotating_the_secret_under_load_fails_no_request_and_no_session(origin, proxy, tmp_path):
     key = "t/cluster-rotation"
     put(origin, key, BODY)

@@ -99,6 +99,7 @@ def wait_until_the_document_is_old(seaweed, table):
     wait_until(lambda: age_seconds() >= 2, age_seconds)
 
 
+@pytest.mark.long
 def test_duckdb_gets_the_same_rows_through_each_node_and_each_metadata_file_is_fetched_once(cluster, table, seaweed, proxy):
     query = f"SELECT count(*), sum(n), min(n) FROM {table.name()[-1]}"
     direct, *through = [engine.attach_duckdb(seaweed, each.endpoint) for each in (seaweed, *cluster)]

@@ -78,6 +78,7 @@ def write_and_read(cluster, key, writes):
     return found
 
 
+@pytest.mark.long
 def test_the_other_nodes_return_the_new_state_after_each_of_1000_writes(cluster, proxy, prefix):
     keys = [cluster.key_owned_by(owner, prefix, kind) for owner in cluster.members for kind in KINDS]
     mark = proxy.mark()

@@ -125,6 +125,7 @@ def test_the_cache_device_serves_all_but_the_purged_objects_without_the_origin(r
     check_served_objects(release, "device", added_devices, shards, tmp_path)
 
 
+@pytest.mark.sample("fifo")
 @pytest.mark.parametrize("policy", EVICTION_POLICIES)
 def test_the_cache_device_is_kept_under_every_released_eviction_policy(policy, tmp_path):
     release = tmp_path / "release"
@@ -215,8 +216,8 @@ def test_a_moved_lake_has_its_history_indexes_keys_deployments_and_database(rele
         assert up.sql('SELECT count(*) FROM shop."orders$snapshots"') == [[len(recorded["orders"])]]
 
 
+@pytest.mark.sample("cf79242e")
 @pytest.mark.parametrize("release", WITH_SERVICES, ids=lambda folder: folder.name)
-@pytest.mark.sample("f44778d4", NEWEST)
 def test_a_moved_lake_has_its_records_volume_state_logs_and_tokens(release, tmp_path, recorded_postgres):
     recorded = read_json(release / "services.json")
     with Up(lake.unpack(release, tmp_path, "services")) as up:
@@ -250,6 +251,7 @@ def test_a_new_directory_leaves_the_workers_to_the_owner(release, tmp_path, reco
         until("it names the owner", lambda: f"on {pipeline.HOST} runs this lake's workers" in up.child.text(), lake.SECONDS_MAX)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("release", WITH_JOURNAL, ids=lambda folder: folder.name)
 @newest
 def test_the_trusted_time_continues_where_the_release_stopped(release, tmp_path, recorded_postgres):
@@ -267,6 +269,7 @@ def test_the_trusted_time_continues_where_the_release_stopped(release, tmp_path,
             assert 0 < trusted_ms() - recorded_ms < 15 * 60_000
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("release", WITH_PIPELINE, ids=lambda folder: folder.name)
 @newest
 def test_an_owner_on_another_machine_continues_its_subscriptions_and_maintenance(release, tmp_path, recorded_postgres):
@@ -323,6 +326,7 @@ def test_a_backup_has_the_whole_lake_and_its_subscriber_catches_up(release, use,
             assert [up.sql(pipeline.QUERIES[name]) for name in ("followed", "consumed")] == [[[1], [3], [4]], [[1], [4]]]
 
 
+@pytest.mark.sample("cf79242e")
 @pytest.mark.parametrize("release", WITH_PIPELINE, ids=lambda folder: folder.name)
 def test_a_backup_is_updated_without_transferring_its_files_again(release, tmp_path):
     recorded = read_json(release / "pipeline.json")
@@ -341,6 +345,7 @@ def test_a_backup_is_updated_without_transferring_its_files_again(release, tmp_p
         check_names(release, "pipeline", pipeline.lake_names(unpacked), "backup_names")
 
 
+@pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("release", WITH_BACKFILLS, ids=lambda folder: folder.name)
 @newest
@@ -468,6 +473,7 @@ def released_names(file_name):
     return found
 
 
+@pytest.mark.long
 def test_every_released_name_still_exists(tmp_path):
     changes = {f'default {key} "{old}"': f'default {key} "{new}"' for key, (old, new) in CHANGED_DEFAULTS.items()}
     expected = {changes.get(name, name) for name in released_names("names.txt")}

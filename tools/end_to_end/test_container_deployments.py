@@ -81,6 +81,7 @@ def test_a_failed_start_shows_in_the_list_and_in_the_doctor(workers: Workers) ->
         assert "Warning: the secret LOST" in workers.nilas("resume", "failing").stdout
 
 
+@pytest.mark.long
 def test_a_rollback_returns_to_the_digest_even_if_the_record_is_the_same(workers: Workers, tmp_path: pathlib.Path) -> None:
     record = '\ufeffname = "pinned"\r\nkind = "container"\r\nimage = "oci:./my image:latest"\r\n'
     (tmp_path / "deployment.toml").write_bytes(record.encode())
@@ -154,6 +155,7 @@ def test_a_name_changes_its_kind_only_after_an_undeploy(workers: Workers) -> Non
     assert workers.finished(workers.start_run("either"))["state"] == "succeeded"
 
 
+@pytest.mark.long
 def test_the_commands_of_deployments_leave_a_database_alone(workers: Workers) -> None:
     database = Database.create(workers.platform, "data")
     assert "name of a database" in refusal(workers, 'name = "data"')
@@ -191,6 +193,7 @@ def test_a_replica_has_its_grants_and_no_others(workers: Workers, tmp_path: path
     assert workers.platform.request("GET", "/v1/state/mark", credential=token).status == 403
 
 
+@pytest.mark.long
 def test_sdks_renew_expired_credentials_while_the_replica_lives(workers: Workers) -> None:
     def renewal(token: str) -> int:
         return workers.platform.request("GET", "/v1/credentials", credential=token).status

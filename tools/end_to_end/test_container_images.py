@@ -132,6 +132,7 @@ def test_links_at_mount_points_stay_within_the_image(workers: Workers, folder: p
         assert shell(container, append).split() == ["ab", "b", "b", "bb"]
 
 
+@pytest.mark.sample("root")
 def test_orphans_are_reaped_and_a_terminal_can_be_opened(workers: Workers, folder: pathlib.Path) -> None:
     # Unlike a shell or httpd, `sleep` waits for no child.
     with deploy(workers, images.build(folder, SHELL, ["sh", "-c", f"{SERVE} & exec sleep 600"])) as container:
@@ -149,8 +150,8 @@ def test_an_image_with_its_own_init_keeps_it_as_process_1(workers: Workers, fold
         assert shell(container, "echo $INIT") == "1"
 
 
+@pytest.mark.sample("root-nobody")
 @pytest.mark.parametrize("image_user", ["", "root"], ids=["nobody", "root"])
-@pytest.mark.sample("root-*", "ordinary-nobody")
 def test_nginx_runs_as_in_its_usual_image(workers: Workers, folder: pathlib.Path, image_user: str) -> None:
     settings = """user nginx; daemon off; error_log /var/log/nginx/error.log notice; events {}
         http { server { listen 80; root /www; } }"""

@@ -254,6 +254,7 @@ def test_a_cookie_keeps_a_client_with_its_replica_until_that_is_replaced(workers
         container.wait_until(lambda: "set-cookie" not in container.request().checked().headers)
 
 
+@pytest.mark.long
 def test_health_checks_name_a_host_that_the_server_allows(workers: Workers) -> None:
     for host, keys in [("localhost", {}), ("site.localhost", {}), ("shop.example.test", {"health_host": "shop.example.test"})]:
         with Container(workers.platform, "site", health=f"/host/{host}").deploy(**keys) as container:

@@ -135,6 +135,7 @@ def test_it_does_not_start_beside_the_instance_of_a_leader_that_hangs(workers: W
         assert container.get()["starts"] == ["alone"] * 3
 
 
+@pytest.mark.long
 def test_it_starts_only_where_its_directory_is(workers: Workers, tmp_path: pathlib.Path) -> None:
     def assert_refused() -> None:
         assert container.request().status == 502

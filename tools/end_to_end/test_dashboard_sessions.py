@@ -54,6 +54,7 @@ def sign_in(lake, server, authorization=None, **options):
     return f"Session {response.json()['token']}"
 
 
+@pytest.mark.long
 def test_one_sign_in_in_a_browser(lake):
     try:
         browser = Browser()

@@ -67,7 +67,7 @@ def test_a_recovery_returns_every_acknowledged_commit(streaming: Installation, r
     database.verify()
 
 
-@pytest.mark.sample("streaming")
+@pytest.mark.long
 def test_a_restore_after_pruning_has_exactly_the_earlier_commits(installation: Installation) -> None:
     database = installation.create()
     pruned = database.insert(1)
@@ -88,6 +88,7 @@ def test_a_restore_after_pruning_has_exactly_the_earlier_commits(installation: I
     assert_no_restore(database, pruned, "outside the retained period")
 
 
+@pytest.mark.long
 def test_a_restore_that_could_be_wrong_leaves_no_database(archiving: Installation) -> None:
     database = archiving.create(idle="1s")
     database.wait_for("asleep")

@@ -116,6 +116,7 @@ def has_a_quorum_log(status: dict) -> bool:
     return status["is_redundancy_complete"] and [log["durability"] for log in status["logs"]] == ["quorum"]
 
 
+@pytest.mark.long
 def test_the_status_names_a_local_database_with_the_command_that_raises_it(tmp_path: pathlib.Path) -> None:
     with platform_on_a_cluster(tmp_path) as workers:
         database = Database.create(workers.platform, "app", durability="local")
@@ -128,6 +129,7 @@ def test_the_status_names_a_local_database_with_the_command_that_raises_it(tmp_p
         wait_for_status(workers, has_a_quorum_log)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("options", [{}, pytest.param({"durability": "quorum"}, marks=pytest.mark.long)], ids=["default", "quorum"])
 def test_a_database_on_a_cluster_survives_the_loss_of_its_directory_and_its_nodes_store(tmp_path: pathlib.Path, options: dict) -> None:
     with platform_on_a_cluster(tmp_path) as workers:

@@ -93,6 +93,7 @@ def test_a_lost_backup_is_not_listed_and_the_next_wake_replaces_it(archiving: In
     assert len(database.ledger()["archives"]) == 2
 
 
+@pytest.mark.long
 def test_the_owner_cannot_revoke_the_logins_for_good(archiving: Installation) -> None:
     database = archiving.create(idle="1s")
     with database.connect() as session:

@@ -332,7 +332,7 @@ def signal_and_await_state(pid: int, number: int, state: str) -> None:
     wait_until(lambda: f") {state} " in stat.read_text(), stat.read_text)
 
 
-@pytest.mark.sample("noticed")
+@pytest.mark.long
 @pytest.mark.parametrize("crash", ["noticed", "unnoticed"])
 def test_a_client_that_arrives_just_after_a_crash_waits_for_the_next_server(
     workers: Workers, threads: concurrent.futures.Executor, crash: str

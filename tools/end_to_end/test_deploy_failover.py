@@ -90,7 +90,7 @@ def assert_query_survives(engine, death, seaweed, folder):
         assert f"{RESULT}{total}\n" in query.text() and survivor.served_requests() > 0
 
 
-@pytest.mark.sample("duckdb", "pyiceberg")
+@pytest.mark.sample("duckdb")
 @pytest.mark.parametrize("engine", ENGINES)
 def test_a_query_survives_the_crash_of_its_node_in_the_middle_of_a_response(engine, seaweed, tmp_path):
     if engine == "spark":

@@ -97,7 +97,7 @@ SMALLEST = {
 SMALLEST_BYTES = (65 + 66 + 33) * MIB + 4321 + 1234 + 99
 
 
-@pytest.mark.sample("io_uring-0")
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(SEEDS))
 @pytest.mark.parametrize("ring", RINGS)
 def test_whatever_is_done_the_device_and_its_filesystem_take_no_more_than_was_given(
@@ -352,6 +352,7 @@ def test_after_a_hard_reboot_a_large_cache_is_looked_through_while_requests_are_
             assert read_all_ways(node, folder) == before
 
 
+@pytest.mark.long
 @sizes("rounds", small=3, full=ROUNDS)
 @pytest.mark.parametrize("ring", RINGS)
 def test_a_node_that_is_killed_at_any_moment_serves_what_is_right(rounds, ring, proxy, origin, tmp_path):

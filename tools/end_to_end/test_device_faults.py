@@ -219,6 +219,7 @@ def test_a_disk_that_stalls_refuses_in_time_what_must_be_durable_and_says_so(rin
             at_most(node, 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ring", RINGS)
 def test_a_disk_that_fails_every_read_and_write_costs_questions_to_the_origin_alone(ring, proxy, origin, tmp_path):
     folder = f"faults/dead-{ring}"
@@ -251,7 +252,7 @@ LIVES_MAX = 3
 AFTERWARDS = [(RINGS[0], "as before"), (RINGS[1], "as before"), (RINGS[0], "blank"), (RINGS[0], "as written")]
 
 
-@pytest.mark.sample("io_uring-as before")
+@pytest.mark.long
 @pytest.mark.parametrize(("ring", "afterwards"), AFTERWARDS)
 def test_checksums_hold_again_once_the_disks_io_errors_have_passed(ring, afterwards, proxy, origin, tmp_path):
     folder = f"faults/passing-{ring}-{afterwards.replace(' ', '-')}"
@@ -346,7 +347,7 @@ def overwritten(file):
             stream.write(os.urandom(MIB))
 
 
-@pytest.mark.sample("epoll-cut_off")
+@pytest.mark.long
 @pytest.mark.parametrize("spoil", [cut_off, zeroed, overwritten])
 @pytest.mark.parametrize("ring", RINGS)
 def test_an_entry_whose_bytes_were_taken_by_hand_is_dropped_and_fetched_anew(ring, spoil, proxy, origin, tmp_path):

@@ -205,6 +205,7 @@ def test_what_is_not_this_programs_is_refused_and_left_as_it_is(what, arguments,
     assert device.file.read_bytes() == before
 
 
+@pytest.mark.long
 def test_a_block_device_with_a_filesystem_is_refused_and_left_as_it_is(arguments, tmp_path):
     with filesystem(tmp_path) as disk:
         disk.unmount()

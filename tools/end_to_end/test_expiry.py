@@ -372,6 +372,7 @@ def test_a_dry_run_names_what_vacuum_then_deletes(lake):
     assert not table.files()
 
 
+@pytest.mark.long
 def test_keys_outlive_snapshots_that_racing_passes_expire_by_count(lake):
     table, first = Table(lake, BY_COUNT | NO_GRACE), []
     with concurrent.futures.ThreadPoolExecutor(2) as pool:

@@ -207,6 +207,7 @@ def test_messages_and_queues_are_bounded(workers, chat):
         assert "too long" in closing_of(client).reason
 
 
+@pytest.mark.long
 def test_sockets_close_when_their_access_or_the_platform_ends(tmp_path):
     with Workers(tmp_path) as workers:
         site, kept = deploy(workers, "site", "public = true"), deploy(workers, "kept")

@@ -144,6 +144,7 @@ def test_a_table_that_another_catalog_has_continued_comes_back_registered(lake):
     assert space.load("t")["config"]["nilas.registered"] == "true"
 
 
+@pytest.mark.long
 def test_no_dropped_table_is_forgotten_while_its_files_exist_and_one_command_frees_them(tmp_path):
     with Lake(tmp_path) as lake:
         space = Namespace(lake.platform)

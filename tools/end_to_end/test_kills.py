@@ -164,6 +164,7 @@ def assert_agreement(node, writes):
     assert all(are_done(node.endpoint, writes) for _ in range(READS_AFTERWARDS))
 
 
+@pytest.mark.sample("io_uring-the answer is held")
 @pytest.mark.parametrize("name", HELD)
 def test_a_writer_killed_before_its_answer_leaves_the_node_in_agreement_with_the_origin(
     name, node, proxy, origin, tmp_path

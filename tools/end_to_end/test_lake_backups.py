@@ -147,8 +147,8 @@ def test_backups_that_were_moved_by_hand_restore_into_one_destination_in_turn(la
         assert lake.content(f"s3://lake/{number}") == moments[number]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("share", range(SHARES))
-@pytest.mark.sample("1")
 def test_a_run_that_is_killed_at_any_write_leaves_every_backup_whole(lake, share):
     moments = nights(lake, 2, "--keep=0s") | {3: lake.content(lake.root)}
     saved = dict(lake.objects)
@@ -172,8 +172,8 @@ def test_a_run_that_is_killed_at_any_write_leaves_every_backup_whole(lake, share
     assert step > 25
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("share", range(SHARES))
-@pytest.mark.sample("3")
 def test_a_run_that_another_overtakes_at_any_write_harms_no_backup(lake, share):
     moments = nights(lake, 2, "--keep=0s")
     saved, first = dict(lake.objects), lake.content(lake.root)
@@ -215,6 +215,7 @@ def test_an_older_or_empty_source_adds_a_backup_and_destroys_none(lake):
     assert lake.restore("--backup=3") == lake.content(lake.root)
 
 
+@pytest.mark.long
 def test_backups_expire_by_the_remembered_rule_and_only_their_objects_go(lake):
     moments = nights(lake, 1, "--keep=8d") | nights(lake, 11)
     lake.objects[stranger := f"{lake.copy}/README"] = b"not from a copy"
@@ -307,6 +308,7 @@ def test_a_backup_says_how_to_restore_it_and_a_restore_how_to_start_it(lake):
     assert "To use it: nilas up" in restored and "To restore it" not in restored
 
 
+@pytest.mark.sample("lost-inventory")
 @pytest.mark.parametrize("part", ["inventory", "page"])
 @pytest.mark.parametrize("harm", ["lost", "truncated"])
 def test_a_damaged_inventory_is_reported_and_its_backup_is_saved(lake, part, harm):

@@ -54,6 +54,7 @@ def snapshots(up, origin, duckdb, name):
     return found
 
 
+@pytest.mark.long
 def test_a_lake_that_is_being_written_moves_from_a_directory_to_a_bucket(origin, tmp_path):
     postgres.binaries()
     aws, location = environment(origin), f"s3://{backup_buckets.create(origin)}/moved/here"
@@ -90,6 +91,7 @@ def test_a_lake_that_is_being_written_moves_from_a_directory_to_a_bucket(origin,
         assert len(notes) >= acknowledged and notes == written[: len(notes)]
 
 
+@pytest.mark.long
 def test_a_restored_lake_can_bring_back_what_the_original_had_dropped(tmp_path):
     with Up(tmp_path / "lake") as up:
         up.nilas("sql", input="CREATE SCHEMA shop; CREATE TABLE shop.t AS SELECT 7 AS n; CREATE VIEW shop.v AS SELECT n FROM shop.t;")

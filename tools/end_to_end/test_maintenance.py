@@ -102,6 +102,7 @@ def test_the_status_names_the_branch_that_compaction_waits_for(lake):
     until("the wait ends", lambda: not status(lake.platform, "shop.branched")["held_up_by"])
 
 
+@pytest.mark.long
 def test_a_subscriber_holds_history_back_by_name_and_misses_no_row(lake):
     create(lake, "shop.followed")
     name = subscribe_and_pause(lake, "shop.followed")

@@ -192,8 +192,8 @@ class Town:
         assert gone <= {row[0] for row in self.site.sql("SELECT object FROM nilas_sys.journal")}
 
 
+@pytest.mark.long
 @pytest.mark.timeout(1800)
-@pytest.mark.sample("0")
 @pytest.mark.parametrize("seed", range(6))
 def test_no_foreign_file_is_touched_everything_can_be_undone_and_every_backup_restores_its_moment(tmp_path, monkeypatch, seed):
     clock = WrongClock(tmp_path)

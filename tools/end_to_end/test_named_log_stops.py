@@ -171,6 +171,7 @@ def test_local_logs_leave_a_hung_store_through_the_bucket(origin, tmp_path):
             assert acknowledged <= archive.recover(site, backup, healthy).commits()
 
 
+@pytest.mark.long
 def test_a_drained_owner_serves_its_device_until_it_closes_the_connection(origin, tmp_path):
     with BlockCluster(origin, tmp_path, {"cluster.warm_window": "3s"}) as cluster:
         cluster.form(*NAMES)
@@ -186,6 +187,7 @@ def test_a_drained_owner_serves_its_device_until_it_closes_the_connection(origin
             assert count > 0 and disk.read(0, count) == b"x" * count
 
 
+@pytest.mark.long
 def test_a_drain_of_all_members_outlasts_the_stop_timeout_and_closes_the_log_of_a_stream(origin, tmp_path):
     with Site() as site:
         primary, archive = site.create().start(), Archive(origin)

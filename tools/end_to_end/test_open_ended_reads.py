@@ -141,6 +141,7 @@ def test_a_connection_that_times_out_in_a_response_is_reset(start, is_warm):
             response.read()
 
 
+@pytest.mark.long
 def test_a_slow_reader_whose_bytes_are_evicted_gets_them_in_smaller_requests(start):
     lake, step = start(noise(), {"cache.data_bytes": "8MiB", "cache.eviction": "fifo", "cache.prefetch": False}, 1), MIB // 4
     steps, flushed_bytes = 80, 8 * MIB

@@ -67,6 +67,7 @@ def compact(lake, name, **options):
     return lake.query.request("POST", f"/v1/tables/{name}/maintenance/compact", body).checked().json()
 
 
+@pytest.mark.sample("created")
 @pytest.mark.parametrize("how", ["created", "staged", "moved", "data path"])
 def test_files_that_were_in_a_folder_before_its_table_are_never_deleted(lake, how):
     location, exports = folder_with_exports(lake)

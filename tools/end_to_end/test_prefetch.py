@@ -186,6 +186,7 @@ def test_nothing_is_prefetched_if_that_is_off_or_would_hold_up_clients_or_add_re
     assert {it["path"] for it in reads_of_objects(proxy.since(mark))} == {file.path for file in files[:-1]}
 
 
+@pytest.mark.sample("all")
 @pytest.mark.parametrize(
     "conditions",
     [["true"], [f"id = {key}" for key in range(5, FILES * FILE_ROWS, 3 * GROUP_ROWS)], [f"id < {9 * GROUP_ROWS}"]],

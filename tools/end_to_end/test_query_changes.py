@@ -171,6 +171,7 @@ def test_an_equality_delete_file_leaves_with_the_last_file_that_it_applies_to(cr
     assert (table.agreed_ids(), table.deletes()) == ([1], [])
 
 
+@pytest.mark.sample("1")
 @pytest.mark.parametrize("version", [1, 2, 3])
 def test_an_overwrite_replaces_the_table_or_the_partitions_that_it_names(create, version):
     table = create(version)
@@ -240,6 +241,7 @@ def test_an_overwrite_that_is_unclear_or_fails_changes_nothing(create):
     assert table.rows() == [(1, 1, 1)]
 
 
+@pytest.mark.long
 def test_a_vector_table_of_version_3_is_written_and_compacted_with_deletion_vectors(query):
     # The process goes on maintaining the tables that it has written.
     with query.start() as process:

@@ -140,6 +140,7 @@ def namespace(query):
     return name
 
 
+@pytest.mark.sample("grouping")
 @pytest.mark.parametrize("subject", SAME_AS_DUCKDB)
 def test_rows_agree_with_duckdb(query, namespace, subject):
     peer, wrong = duckdb.connect(config={"threads": 1}), {}

@@ -262,7 +262,7 @@ RACES = {
 }  # fmt: skip
 
 
-@pytest.mark.sample("3-*", "2-delete-*")
+@pytest.mark.sample("2-delete-elsewhere", "3-not-matched-elsewhere", "3-optimize-and-update")
 @pytest.mark.parametrize("race", RACES)
 @pytest.mark.parametrize("version", [2, 3])
 def test_a_statement_runs_again_only_if_another_commit_changes_what_it_read(query, writer, relay, version, race):

@@ -37,6 +37,7 @@ def namespace(query):
     return name
 
 
+@pytest.mark.sample("alone", "conditional", "subquery")
 @pytest.mark.parametrize("name", CALLS)
 def test_a_lambda_gives_duckdbs_result_in_every_place(query, namespace, name):
     with duckdb.connect() as peer:

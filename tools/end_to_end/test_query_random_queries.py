@@ -212,6 +212,7 @@ def test_each_variant_takes_effect(started):
     assert [name for name in PROCESSES if plans[name] == plans[USUAL]] == [USUAL, "without the column cache"]
 
 
+@pytest.mark.long
 def test_a_planted_fault_is_found_and_shrunk(started, monkeypatch):
     rows = started.nilas[USUAL].rows
     monkeypatch.setattr(started.nilas[USUAL], "rows", lambda text: rows(text.replace("LEFT JOIN", "JOIN")))

@@ -22,7 +22,7 @@ def spark_engine(query, seaweed, tmp_path_factory):
         yield Spark(session)
 
 
-@pytest.mark.sample("[1-2]")
+@pytest.mark.sample("1")
 @pytest.mark.parametrize("seed", range(1, 61))
 def test_with_pyiceberg_and_duckdb(query, nilas, seed):
     python, name = PyIceberg(query.catalog), f"{query.namespace()}.t"

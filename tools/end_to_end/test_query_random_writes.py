@@ -130,7 +130,7 @@ def compare_writes(query, layout, version, seed, rounds):
     check_delta(query, f"{namespace}.t")
 
 
-@pytest.mark.sample("partitioned-*", "by-kind-*")
+@pytest.mark.sample("partitioned-2-2")
 @pytest.mark.parametrize(("layout", "version", "seed"), [("plain", 2, 1), ("partitioned", 2, 2), ("by-kind", 3, 3)])
 def test_random_writes_match_duckdb(query, layout, version, seed):
     compare_writes(query, layout, version, seed, rounds=1)

@@ -192,6 +192,7 @@ def test_pages_return_columns_of_any_name(query):
         assert connection.adbc_get_table_schema("t", db_schema_filter=name.split(".")[0]).names == names
 
 
+@pytest.mark.long
 def test_pages_are_charged_only_for_their_own_rows(query):
     name, texts = f"{query.namespace()}.t", [f"{at:05}" * 400 for at in range(1500)] + ["x" * (5 << 20)]
     data = pyarrow.table({"text": texts, "list": [[text] for text in texts]})

@@ -96,6 +96,7 @@ def warm(process: QueryProcess, statement: str) -> list[int]:
     return results[0]
 
 
+@pytest.mark.sample("recreated-same size-scan", "overwritten-same size-scan", "overwritten-grown-graph")
 @statements
 @pytest.mark.parametrize("numbers", [[2], [2, 3, 4]], ids=["same size", "grown"])
 @pytest.mark.parametrize("is_recreated", [True, False], ids=["recreated", "overwritten"])

@@ -151,6 +151,7 @@ def difference(query, namespace, model, text):
     return oracle.difference(oracle.in_order(rows), oracle.in_order(model.execute(text).fetchall()))
 
 
+@pytest.mark.sample("values", "lateral", "nested")
 @pytest.mark.parametrize("subject", SAME_AS_DUCKDB)
 def test_subqueries_agree_with_duckdb(query, shared, subject):
     wrong = [f"{text}: {problem}" for text in SAME_AS_DUCKDB[subject] if (problem := difference(query, *shared, text))]

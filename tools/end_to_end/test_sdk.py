@@ -89,6 +89,7 @@ export async function worker(ctx) {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 6))])
 def test_generated_values_of_every_type_pass_through_both_sdks(lake, client, seed):
     def differences(found, expected):
@@ -193,6 +194,7 @@ def test_both_sdks_tell_reads_from_writes_alike():
     assert [list(each.values()) for each in found] == list(cases.values())
 
 
+@pytest.mark.long
 def test_the_wheel_installs_and_needs_no_other_package(lake, tmp_path):
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check"]
     run(*pip, "wheel", "--no-build-isolation", "--no-index", sdk.PYTHON, cwd=tmp_path)
@@ -278,6 +280,7 @@ export async function worker(ctx) {
 }
 
 
+@pytest.mark.sample("py")
 @pytest.mark.parametrize("name", WORKERS)
 def test_a_retried_worker_writes_once_and_other_content_ends_it(lake, client, name):
     client.sql(f"CREATE TABLE shop.{name}_source (id bigint)")

@@ -92,7 +92,7 @@ def test_a_table_has_the_same_rows_direct_cold_and_warm(name, engine, ring, made
         assert node.ring() == ring
 
 
-@pytest.mark.sample("version_2-whole first", "partition_question_mark-ranges first", "missing_data_file-whole first")
+@pytest.mark.sample("version_2-whole first")
 @pytest.mark.parametrize("order", ["whole first", "ranges first"])
 @pytest.mark.parametrize("name", [*seams.SEAMS, *seams.DAMAGED])
 def test_each_file_has_the_same_bytes_whole_and_in_ranges(name, order, made, origin, watching):

@@ -165,6 +165,7 @@ class History:
 STEPS = "build insert delete external_append external_delete update rollback build optimize delete external_compaction rollback"
 
 
+@pytest.mark.long
 @pytest.mark.timeout(3600)
 @sizes("random_steps", 0, 60)
 def test_no_result_has_a_row_outside_its_snapshot_and_new_rows_find_themselves(process, ancestral, random_steps):
@@ -361,6 +362,7 @@ def test_tables_of_four_times_the_cache_are_searched_within_its_size(query, cach
     assert growth <= (2 * cache_mib + 128) << 20
 
 
+@pytest.mark.long
 def test_the_semantic_search_example_finds_what_numpy_finds(process, monkeypatch, capsys, tmp_path):
     [example] = re.findall(r"(?s)```python\n(.*?)```", page.read("docs/SEARCH.md"))
     # This installs WordNet and the model, and turns telemetry off before the libraries are imported.

@@ -132,6 +132,7 @@ def test_random_graphs_agree_with_networkx_in_each_snapshot(query, node, rounds)
     check(f"{name}@v1", first)
 
 
+@pytest.mark.long
 @pytest.mark.timeout(1800)
 @sizes("rounds", 3, 100)
 def test_wordnet_agrees_with_networkx(query, rounds):

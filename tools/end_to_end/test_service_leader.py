@@ -60,6 +60,7 @@ def test_the_gateway_listens_when_a_deploy_returns_even_if_the_election_is_slow(
         assert accepts(workers.platform.gateway_port)
 
 
+@pytest.mark.sample("{'platform.memory_max': '300MiB'}")
 @pytest.mark.parametrize("limit", [{"platform.memory_max": "300MiB"}, {"platform.cpu_max": 1.5}], ids=str)
 def test_runs_and_containers_wait_for_each_other(tmp_path, limit):
     with Workers(tmp_path, limit) as workers, Gate(workers) as gate:

@@ -123,6 +123,7 @@ def all_of(paths):
     return lambda used_bytes: used_bytes >= len(paths) * OBJECT_BYTES
 
 
+@pytest.mark.sample("s3-fifo")
 @pytest.mark.parametrize("eviction", ["s3-fifo", "lru", "w-tinylfu"])
 def test_a_neighbour_evicts_a_dashboard_only_without_a_guarantee(lake, eviction):
     node = lake.node(MEMORY | {"cache.eviction": eviction, "share": [BY_PATH]})
@@ -134,6 +135,7 @@ def test_a_neighbour_evicts_a_dashboard_only_without_a_guarantee(lake, eviction)
     assert lake.read(node, unruled) == 2 * OBJECT_BYTES
 
 
+@pytest.mark.long
 def test_cached_data_follows_rules_that_are_added_changed_and_removed(lake):
     node = lake.node(MEMORY)
     lake.read(node, lake.dashboard)
@@ -167,6 +169,7 @@ def test_concurrent_readers_without_any_share_fetch_each_byte_about_once(lake, l
     until_held(node, "memory", (lambda used_bytes: used_bytes == 0) if "max_percent" in limit else all_of(lake.dashboard), "extreme")
 
 
+@pytest.mark.long
 def test_a_maximum_confines_a_neighbour_in_both_tiers(lake):
     rule = {"name": "neighbour", "objects": [f"{BUCKET}/neighbour/**"], "max_percent": 25}
     node = lake.node(DEVICE | {"share": [rule]})
@@ -180,6 +183,7 @@ def test_a_maximum_confines_a_neighbour_in_both_tiers(lake):
         until_held(node, "disk", lambda used_bytes, limit=share["disk"]["max_bytes"]: limit / 2 < used_bytes <= limit, "neighbour")
 
 
+@pytest.mark.sample("True")
 @pytest.mark.parametrize("has_rule", [True, False])
 def test_a_rule_that_is_new_at_a_restart_guards_a_table_on_the_device(lake, has_rule):
     catalogs = [lake.watched()]
@@ -200,6 +204,7 @@ def test_a_rule_that_is_new_at_a_restart_guards_a_table_on_the_device(lake, has_
     assert (lake.read(node, lake.dashboard) == 0) == has_rule
 
 
+@pytest.mark.sample("memory")
 @pytest.mark.parametrize("keys", [MEMORY, DEVICE], ids=["memory", "device"])
 def test_a_pin_outlasts_reads_and_a_neighbour_and_ends_with_its_file_or_its_rule(lake, keys):
     tier = "disk" if keys is DEVICE else "memory"
@@ -218,6 +223,7 @@ def test_a_pin_outlasts_reads_and_a_neighbour_and_ends_with_its_file_or_its_rule
     until_held(node, tier, lambda used_bytes: used_bytes == 0, "pinned")
 
 
+@pytest.mark.sample("share")
 @pytest.mark.parametrize("how", ["share", "pin"])
 def test_every_member_of_a_cluster_keeps_its_part(lake, tmp_path, how):
     keys = MEMORY | {"share": [BY_TABLE] if how == "share" else []}

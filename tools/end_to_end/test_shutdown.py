@@ -45,7 +45,7 @@ def start(host, *flags):
     put(host.endpoint, KEY, BODY)
 
 
-@pytest.mark.sample("*")
+@pytest.mark.sample("io_uring-0s")
 @pytest.mark.parametrize("delay", ["0s", "100ms"])
 def test_sigterm_under_load_drops_no_request(host, delay):
     for _ in range(3):

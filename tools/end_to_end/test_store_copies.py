@@ -43,6 +43,7 @@ def test_copies_of_an_unused_store_get_ids_of_their_own(origin, tmp_path):
 
 
 # The first name sorts before the original's, and the second is the original's own.
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["copy", pytest.param("original", marks=pytest.mark.long)])
 def test_a_copy_of_a_used_store_is_refused_and_its_original_may_move(origin, tmp_path, name):
     with BlockCluster(origin, tmp_path) as cluster:

@@ -75,6 +75,7 @@ def test_the_command_line_uploads_directly(strict, bucket, origin, key, size):
     assert read(origin.boto3(), bucket, key) == body and f"{bucket}/{key}" in strict.throttled
 
 
+@pytest.mark.long
 def test_a_database_is_created_although_the_probe_is_throttled(up, strict, bucket):
     up.nilas("db", "create", "app")
     assert in_database(up, "app", "CREATE TABLE t AS SELECT 1") == 1

@@ -79,6 +79,7 @@ def with_pyiceberg(url, _):
     return sum(catalog.load_table("db.t").scan().to_arrow()["n"].to_pylist())
 
 
+@pytest.mark.sample("with_duckdb-1")
 @pytest.mark.parametrize(("query", "members"), [(with_duckdb, 1), (with_pyiceberg, 1), (with_duckdb, 3)])
 def test_a_warm_query_with_a_new_vended_key_costs_two_origin_requests_on_each_node(lake, start, query, members):
     lake.add_table("t", files=FILES)
@@ -273,6 +274,7 @@ CASES = [("vended", 1, 1), ("all", 1, 2), ("none", 1, 3), ("vended", 3, 4)]
 LONG_CASES = [pytest.param(checks, members, seed + 10 * turn, marks=pytest.mark.long) for checks, members, seed in CASES for turn in range(1, 6)]
 
 
+@pytest.mark.sample("vended-1-1")
 @pytest.mark.parametrize(("checks", "members", "seed"), CASES + LONG_CASES)
 def test_every_response_is_the_origins_own_or_differs_as_the_manual_says(lake, start, checks, members, seed):
     for number, folder in enumerate(FOLDERS):

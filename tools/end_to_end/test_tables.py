@@ -259,6 +259,7 @@ def get(node, key):
     return node.endpoint.boto3().get_object(Bucket=OBJECT_BUCKET, Key=key)["Body"].read()
 
 
+@pytest.mark.long
 def test_every_read_is_right_while_tables_change(catalog, seaweed, origin, start_node):
     name, key, body = "changing", "beside/changing", bytes(range(256)) * 4096
     origin.boto3().put_object(Bucket=OBJECT_BUCKET, Key=key, Body=body)

@@ -116,6 +116,7 @@ def wait_until_displaced(up):
     wait_until(lambda: log.exists() and ELSEWHERE in log.read_text(), up.child.text)
 
 
+@pytest.mark.long
 def test_a_second_directory_serves_tables_and_leaves_the_workers_alone_until_it_takes_over(start):
     with start("server") as server:
         deploy(server, "hourly")

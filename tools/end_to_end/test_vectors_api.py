@@ -93,6 +93,7 @@ def test_an_index_that_is_created_again_is_empty(client):
     assert client.get_vectors(**index.address, keys=["new"])["vectors"] == [{"key": "new"}]
 
 
+@pytest.mark.long
 def test_random_writes_and_reads_behave_like_a_map(query):
     check_random_steps(query, 20)
 

@@ -92,6 +92,7 @@ def test_a_put_is_checked_against_an_index_that_another_process_has_created_agai
     assert other.all() == {"new": ([3, 4], {})}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kills", [2, pytest.param(100, marks=LONG)])
 def test_no_acknowledged_put_is_lost_and_no_key_appears_twice(query, writer, kills):
     index = VectorIndex.create(vectors_client(query), 2)

@@ -136,6 +136,7 @@ def test_recovery_has_every_acknowledged_commit(scene, rounds):
     assert scene.report()["gaps"] == []
 
 
+@pytest.mark.long
 @VERSIONS
 def test_segments_equal_those_of_pg_receivewal_across_promotions(scene):
     """The first promotion ends the timeline of a running connection. The second happens while the node is down."""
@@ -215,6 +216,7 @@ def test_the_manual_recovers_to_a_point_in_time_and_streaming_resumes(scene):
     assert min(name[8:24] for name in archive.names() if re.match(r"00000002[0-9A-F]{16}", name)) == first
 
 
+@pytest.mark.long
 def test_a_failure_aborts_the_recovery_instead_of_ending_it(scene):
     primary, archive = scene.stream(), scene.archive
     backup = primary.base_backup()
@@ -276,6 +278,7 @@ def test_a_failure_aborts_the_recovery_instead_of_ending_it(scene):
     scene.restore(beyond, "--archive-only", status=1, env=direct)
 
 
+@pytest.mark.long
 def test_a_stream_refuses_wal_that_does_not_continue_its_archive(scene):
     site, archive = scene.site, scene.archive
     primary = scene.stream()

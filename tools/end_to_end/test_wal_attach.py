@@ -164,6 +164,7 @@ def test_cycles_leave_no_gap_and_reuse_one_log(tmp_path: pathlib.Path, site: Sit
         assert commits_in_bucket(site, backup, archive, node.endpoint) == {1: cycles}
 
 
+@pytest.mark.long
 def test_any_member_takes_the_requests_and_a_quorum_survives_its_owner(tmp_path: pathlib.Path, site: Site) -> None:
     primary = site.create().start()
     with three_members(tmp_path) as cluster:

@@ -147,6 +147,7 @@ def test_postgres_shuts_down_while_the_stream_has_no_quorum(origin, tmp_path, si
         shut_down(primary)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("durability", [pytest.param("local", marks=pytest.mark.long), "quorum"])
 def test_a_restart_is_not_reported_as_a_lost_store(origin, tmp_path, site, durability):
     primary, archive = site.create().start(PATIENT), Archive(origin)

@@ -95,6 +95,7 @@ def test_a_time_gives_the_database_as_it_was_and_retention_keeps_what_each_timel
     assert clients(scene) == {0, 1, 4}
 
 
+@pytest.mark.long
 @VERSIONS
 @sizes("samples", 1, 8)
 @pytest.mark.timeout(3600)
@@ -190,6 +191,7 @@ def test_a_standbys_backup_with_tablespaces_recovers_elsewhere(scene):
     assert "is not empty" in archive.command(scene.node, "recover", primary.data, status=ABORTED).stderr
 
 
+@pytest.mark.long
 def test_a_backup_counts_only_with_its_wal_and_outlasts_a_short_outage(scene):
     site, archive = scene.site, scene.archive
     scene.start()
@@ -291,6 +293,7 @@ def archiving(scene) -> Postgres:
     return primary
 
 
+@pytest.mark.long
 def test_a_drills_timeline_is_not_followed_until_it_has_a_backup(scene):
     primary = archiving(scene)
     take_backup(scene, primary)
@@ -321,6 +324,7 @@ def test_a_backup_gives_up_on_a_failing_archive_command(scene, spools):
     assert not [name for name in scene.archive.objects() if "/" in name]
 
 
+@pytest.mark.long
 def test_a_tablespace_from_after_the_backup_is_never_overwritten(scene):
     primary, folder = scene.stream(), scene.site.new_path("fast")
     take_backup(scene, primary)

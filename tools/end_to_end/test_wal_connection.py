@@ -211,6 +211,7 @@ def compare_trust(scene, leaf, cases):
     scene.compare(strings)
 
 
+@pytest.mark.long
 @sizes("count", STREAMS_PER_NODE, 100)
 def test_ca_files_and_revocation_lists_are_judged_as_by_libpq(scene, count):
     cases = list((trust_cases.INCOMPLETE | trust_cases.CASES).items())

@@ -179,6 +179,7 @@ class Run:
 STEPS = [Run.failover, Run.switchover, Run.restart_node, Run.back_up_and_prune, Run.disaster, Run.recover_a_moment, Run.recover_with_damage]
 
 
+@pytest.mark.long
 @VERSIONS
 @sizes("rounds", len(STEPS), 50)
 @pytest.mark.timeout(7200)  # Each wait has its own deadline.

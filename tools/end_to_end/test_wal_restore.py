@@ -218,6 +218,7 @@ def test_a_recovery_does_not_run_past_a_fork_whose_first_segment_is_not_archived
     assert "past the fork" in restore_in(scene, standby, name, status=1)
 
 
+@pytest.mark.long
 def test_a_recovery_stops_at_a_gap_that_only_the_stream_knows(scene):
     primary, archive = scene.stream(), scene.archive
     backup = primary.base_backup()
@@ -251,6 +252,7 @@ def test_a_recovery_stops_at_a_gap_that_only_the_stream_knows(scene):
     assert "nilas-wal-gap.json" not in archive.objects()
 
 
+@pytest.mark.long
 def test_another_archive_or_other_wal_is_refused_and_kills_no_standby(scene):
     primary, archive = scene.stream(), scene.archive
     backup = primary.base_backup()

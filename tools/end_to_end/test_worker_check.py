@@ -62,6 +62,7 @@ def test_a_sound_worker_is_killed_around_each_commit_and_passes(workers: Workers
     assert [step["name"] for step in report["steps"]] == ["first run", "second run", *kills]
 
 
+@pytest.mark.sample("unstable rows")
 @pytest.mark.parametrize(
     ("body", "expected"),
     [
@@ -84,7 +85,6 @@ def test_a_sound_worker_is_killed_around_each_commit_and_passes(workers: Workers
     ],
     ids=["unknown column", "null", "unstable rows", "drifting schema", "unstable key", "early watermark", "real table"],
 )
-@pytest.mark.sample("unstable*", "drifting*", "early*", "real*")
 def test_a_fault_is_reported(workers: Workers, body: str, expected: str) -> None:
     assert re.match(expected, problem(check(workers, python(body))), re.IGNORECASE)
 
@@ -106,6 +106,7 @@ def test_events_that_change_their_positions_are_reported(workers: Workers) -> No
     assert re.match("killed between two sends: .*another event", problem(check(workers, python(body), "")))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("condition", ["True", pytest.param("row['_change_type'] == 'insert'", marks=pytest.mark.long)])
 def test_deleted_rows_must_not_be_appended_like_new_ones(workers: Workers, condition: str) -> None:
     workers.sql("CREATE TABLE IF NOT EXISTS shop.changing AS SELECT 1 AS id")

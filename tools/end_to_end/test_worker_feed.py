@@ -224,6 +224,7 @@ FOLLOWERS = [
 ]
 
 
+@pytest.mark.long
 def test_follow_rows_yields_each_change_once_across_reconnects(lake):
     table = create(lake, "shop.rows")
     environment = {**sdk.variables(lake), "PYTHONPATH": str(sdk.PYTHON)}
@@ -321,6 +322,7 @@ class TestOutsideCatalog:
                 relay,
             )
 
+    @pytest.mark.long
     def test_each_commit_triggers_once_with_two_platforms_and_with_none(self, outside):
         lake, catalog, _ = outside
         table, jobs, other = catalog.load_table("shop.orders"), subscribe(lake, "orders", "shop.orders"), lake.start_platform()

@@ -121,6 +121,7 @@ def test_an_import_error_stops_the_queue_and_sets_no_message_aside(lake):
     assert states(lake, "unloaded", 1) == ["succeeded"] and not lake.stopped("unloaded")
 
 
+@pytest.mark.long
 def test_scheduled_readers_follow_a_redo_through_a_subscriber_or_show_that_they_cannot(lake):
     def dated(table):
         return output(table).replace('"name varchar"', '"name varchar", "day date"') + MERGE
@@ -166,6 +167,7 @@ def test_a_message_whose_retry_cannot_start_still_marks_its_worker(lake):
     assert states(lake, name, 2) == ["failed", "succeeded"] and "could not start" in incomplete(lake, name)
 
 
+@pytest.mark.long
 def test_a_restore_is_shown_and_repeats_no_write(lake):
     program = python("ctx.client.table('shop.direct').append(ctx.messages); assert 2 not in [it['id'] for it in ctx.messages]")
     direct = runs.deploy(lake, program, 'trigger = [{queue = "direct"}]\n' + output("shop.direct"))
@@ -194,6 +196,7 @@ def test_a_restore_is_shown_and_repeats_no_write(lake):
     assert lake.change(direct, "skip")["dismissed"] == 2 and not incomplete(lake, direct)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("call", ["queue('sent').send([1])", pytest.param("emit('emitted', 1)", marks=pytest.mark.long)])
 def test_a_run_that_a_restore_repeats_sends_only_by_force_and_a_lost_redo_is_shown(lake, call):
     trigger = 'queue = "sent"' if "queue" in call else 'event = "emitted"'
@@ -214,6 +217,7 @@ def test_a_run_that_a_restore_repeats_sends_only_by_force_and_a_lost_redo_is_sho
     assert states(lake, sender, 2) == ["succeeded"] * 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["retry", *(pytest.param(it, marks=pytest.mark.long) for it in ("restore", "loss"))])
 def test_a_subscriber_repeats_no_direct_write_whose_key_has_expired(lake, fault):
     source, table = f"shop.before_{fault}", f"shop.after_{fault}"
@@ -252,6 +256,7 @@ def test_a_batch_with_other_bounds_sends_nothing_again_after_a_restore(lake):
     assert lake.postgres("SELECT body FROM queue_messages WHERE queue = 'relayed'") == "4"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["loss", pytest.param("restore", marks=pytest.mark.long)])
 def test_lost_state_is_shown_although_postgres_has_no_trace_of_it(lake, fault):
     stateful, stateless = (runs.deploy(lake, python(code), "") for code in ("ctx.client.state.set('total', 7)", "pass"))
@@ -291,6 +296,7 @@ def test_a_disk_snapshot_is_shown_although_the_bucket_has_missed_the_lost_messag
     lake.until(lambda: "was restored" in lake.postgres(f"SELECT cause FROM incomplete_deployments WHERE deployment = '{name}'"))
 
 
+@pytest.mark.sample("platform")
 @pytest.mark.parametrize("stops_first", ["platform", "postgres"])
 def test_a_disk_snapshot_from_just_before_a_stop_is_shown(lake, stops_first):
     def counter():

@@ -111,6 +111,7 @@ def test_a_renamed_worker_continues_its_queue_and_can_get_its_name_back(shop):
     assert (shop.ids(), shop.mark("a"), len(shop.lake.runs(shop.name("a")))) == ([1, 2, 3, 4], "", 4)
 
 
+@pytest.mark.long
 def test_a_former_name_can_be_used_for_another_worker(shop):
     shop.deploy("a")
     shop.send(1)
@@ -181,6 +182,7 @@ def test_deploy_says_when_two_workers_write_and_marks_a_copy(shop):
     assert f"undeployed worker {shop.name('b')}" in warnings and f"{shop.name('a')} wrote from the same source" in warnings
 
 
+@pytest.mark.long
 def test_each_part_of_a_split_worker_continues(shop):
     shop.deploy("a", shop.queues("q", "r") + shop.outputs("rows", "other"))
     shop.send(1)
@@ -196,6 +198,7 @@ def test_each_part_of_a_split_worker_continues(shop):
     assert shop.ids() == shop.ids("other") == [1, 2, 3, 4]
 
 
+@pytest.mark.long
 def test_a_schedule_repeats_no_interval_after_a_rename_or_a_split(lake, shop):
     code = 'def worker(ctx):\n    for output in ctx.outputs.values(): output.append({"id": ctx.interval_start.day})'
 
@@ -214,6 +217,7 @@ def test_a_schedule_repeats_no_interval_after_a_rename_or_a_split(lake, shop):
     assert (shop.ids("other"), shop.mark("b"), shop.mark("c")) == ([1, 2], "", "")
 
 
+@pytest.mark.sample("after the undeploy")
 @pytest.mark.parametrize("order", ["after the undeploy", "before the undeploy"])
 def test_another_loader_that_takes_over_a_position_is_marked_until_it_has_its_own_rows(lake, shop, order):
     code = 'def worker(ctx): ctx.outputs["rows"].append({"id": int(ctx.env["SHOP"]) + ctx.interval_start.day})'
@@ -245,6 +249,7 @@ def test_a_renamed_worker_without_tables_forwards_no_message_twice(shop):
         shop.undeploy(worker)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["restore", pytest.param("loss", marks=pytest.mark.long)])
 def test_a_rename_survives_postgres(lake, shop, fault):
     source = shop.table("source")
@@ -281,6 +286,7 @@ def test_state_moves_with_the_position_and_ends_with_the_table(lake, shop):
     assert (shop.ids(), shop.mark("b")) == ([1, 2, 3], "")
 
 
+@pytest.mark.sample("rollback")
 @pytest.mark.parametrize("fault", ["rollback", "one of two", "column", pytest.param("copy", marks=pytest.mark.long)])
 def test_state_stays_and_marks_its_worker_if_the_tables_are_not_all_empty(lake, shop, fault):
     outputs = shop.outputs("rows", "other") if fault == "one of two" else shop.outputs()
@@ -306,6 +312,7 @@ def test_state_stays_and_marks_its_worker_if_the_tables_are_not_all_empty(lake, 
     assert (shop.ids(), shop.mark("a")) == ([1, 2, 3, 4], "")
 
 
+@pytest.mark.sample("False")
 @pytest.mark.parametrize("has_expired", [False, True])
 def test_a_rebuilt_table_gets_the_messages_that_the_queue_still_has(lake, shop, has_expired):
     shop.deploy("a")
@@ -325,6 +332,7 @@ def test_a_rebuilt_table_gets_the_messages_that_the_queue_still_has(lake, shop, 
         assert (shop.ids(), shop.mark("a")) == ([1, 2, 3], "")
 
 
+@pytest.mark.long
 def test_a_replaced_column_of_an_output_resets_an_idle_subscriber_and_stops_a_queue(lake, shop):
     source = shop.table("source")
     lake.sql(f"CREATE TABLE {source} AS SELECT 1::bigint AS id")
@@ -343,6 +351,7 @@ def test_a_replaced_column_of_an_output_resets_an_idle_subscriber_and_stops_a_qu
     assert (shop.ids(), shop.mark("a"), shop.mark("b")) == ([1], "", "")
 
 
+@pytest.mark.sample("queue")
 @pytest.mark.parametrize("source", ["queue", "commits"])
 def test_an_output_that_is_edited_by_hand_marks_its_subscriber(lake, shop, source):
     table, ids = shop.table(), []
@@ -420,6 +429,7 @@ def test_a_table_that_is_created_again_by_hand_stops_its_idle_queue_until_a_retr
     assert (shop.ids(), shop.mark("a")) == ([1, 2], "")
 
 
+@pytest.mark.sample("False")
 @pytest.mark.parametrize("compacts", [False, True])
 def test_a_replaced_column_leads_to_a_reset(lake, shop, compacts):
     source = shop.table("source")
@@ -452,6 +462,7 @@ def test_a_replaced_column_of_a_quiet_source_marks_its_subscriber_with_a_command
     assert (shop.ids(), shop.mark("a")) == ([None], "")
 
 
+@pytest.mark.sample("first")
 @pytest.mark.parametrize("attempts", ["first", "later"])
 def test_a_delete_whose_parent_has_expired_leads_to_a_reset(lake, shop, attempts):
     source = shop.table("source")

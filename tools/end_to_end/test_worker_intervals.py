@@ -76,6 +76,7 @@ def miss_days(lake, name, count):
         has_run = true WHERE deployment = '{name}'; NOTIFY nilas, 'schedules'""")
 
 
+@pytest.mark.sample("append-outage")
 @pytest.mark.parametrize(
     ("mode", "cause"),
     [*((it, "outage") for it in MODES), ("append", "pause"), pytest.param("replace_interval", "pause", marks=pytest.mark.long)],
@@ -207,7 +208,7 @@ def test_one_new_table_of_two_makes_the_intervals_stale(lake):
     assert starts(lake, "first") == march(1) and not incomplete(lake, "first")
 
 
-@pytest.mark.sample("replace_interval", "append")
+@pytest.mark.sample("append")
 @pytest.mark.parametrize("mode", MODES)
 def test_rows_of_an_output_that_are_changed_by_hand_or_lose_a_column_are_stale(lake, mode):
     name, (column, type) = f"edited_{mode}", ("since", "timestamptz") if mode == "merge" else ("id", "bigint")
@@ -227,6 +228,7 @@ def test_rows_of_an_output_that_are_changed_by_hand_or_lose_a_column_are_stale(l
         assert lake.sql(f"SELECT id, since FROM shop.{name} ORDER BY since") == rows and not incomplete(lake, name)
 
 
+@pytest.mark.sample("expired")
 @pytest.mark.parametrize("edit", ["expired", "replaced"])
 def test_an_edit_that_leaves_no_snapshot_of_a_delete_is_not_missed(lake, edit):
     name, settings = f"unseen_{edit}", DAILY + "follow_redo = true\n"
@@ -382,6 +384,7 @@ def test_a_schedule_that_a_cancelled_run_blocks_is_shown(lake, tmp_path):
     assert not incomplete(lake, name)
 
 
+@pytest.mark.sample("restore")
 @pytest.mark.parametrize("fault", ["restore", "loss"])
 def test_the_table_says_which_intervals_it_has_when_postgres_has_forgotten(lake, fault):
     deploy(lake, fault)

@@ -86,6 +86,7 @@ def test_maintenance_keeps_the_keys_of_a_job_that_waits_for_days(workers: Worker
     assert "nilas_check" not in str(workers.call("GET", "/catalog/v1/namespaces"))
 
 
+@pytest.mark.long
 def test_maintenance_keeps_the_parent_of_a_commit_whose_job_waits(workers: Workers) -> None:
     deploy(workers, "weekly")
     workers.sql("INSERT INTO keys.weekly (id) VALUES (1)")

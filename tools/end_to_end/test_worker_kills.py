@@ -137,6 +137,7 @@ def test_a_planted_mistake_is_found(workers, name, monkeypatch, mutation, scenar
         workers.restart()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("count", "per_round"), [(12, 2), pytest.param(1000, 5, marks=[pytest.mark.long, pytest.mark.timeout(14400)])]
 )

@@ -76,6 +76,7 @@ def test_the_row_of_an_earlier_interval_returns(lake, n):
     assert "without some keys" in Merge(lake).change(f"DELETE FROM {{}} WHERE n = {n}")[0]
 
 
+@pytest.mark.long
 def test_a_redo_whose_earlier_keys_are_unknown_marks_the_worker_once(lake):
     merge = Merge(lake)
     # As after an upgrade.

@@ -63,6 +63,7 @@ def test_an_outage_and_a_lost_lease_use_no_attempt(lake):
     assert lake.finished(run)["state"] == "succeeded" and ids(lake, "daily.patient") == [1]
 
 
+@pytest.mark.long
 def test_a_bad_message_is_set_aside_and_kept_until_it_is_retried(lake):
     def deploy(rows):
         sdk.deploy(lake, "sifter.py", f"def worker(ctx): ctx.outputs['rows'].append({rows})", settings)
@@ -115,6 +116,7 @@ def test_a_message_is_retried_without_force_after_the_keys_have_expired(lake):
     assert ids(lake, "daily.late") == [1, 2, 3]
 
 
+@pytest.mark.sample("table('daily.direct').append({'id': 1})")
 @pytest.mark.parametrize("write", ["table('daily.direct').append({'id': 1})", "queue('onward').send([1])", "emit('heard')"])
 def test_a_batch_that_has_written_is_not_split(lake, write):
     queue = write.split("(")[0]
@@ -150,6 +152,7 @@ def test_a_retried_batch_survives_an_undeploy_and_a_race_with_the_next_batch(lak
     assert lake.finished(loser.run)["state"] == "succeeded" and ids(lake, "daily.raced") == [1, 2]
 
 
+@pytest.mark.long
 def test_a_worker_that_fails_on_every_message_stops_until_it_is_deployed_again(lake):
     settings = 'trigger = [{queue = "doomed", batch = 3}]'
     lake.deploy_script("doomed", "exit 65", settings)
@@ -163,6 +166,7 @@ def test_a_worker_that_fails_on_every_message_stops_until_it_is_deployed_again(l
     assert "10 runs" in lake.nilas("cancel", "doomed", "--state", "failed").stdout
 
 
+@pytest.mark.long
 def test_a_loop_ends_even_if_it_passes_through_a_queue_and_a_table(lake):
     first = runs.deploy(lake, python("ctx.client.queue('ring').send([1, 2])"), 'trigger = [{event = "lap"}]\ngrants.queues = ["ring"]')
     runs.deploy(lake, python("ctx.outputs['rows'].append({'id': 1})"), 'trigger = [{queue = "ring"}]\n' + output("daily.ring"))
@@ -276,6 +280,7 @@ def test_a_queue_is_deleted_once_nothing_names_it_and_can_start_again(lake):
         assert lake.platform.request("POST", "/v1/queues/brief/messages", {"messages": [1]}).status == 404
 
 
+@pytest.mark.long
 def test_old_code_and_logs_are_deleted_only_with_maintenance(tmp_path):
     def housekeeping():
         """Returns the revisions whose code is gone, and the log entries that are left."""

@@ -109,6 +109,7 @@ def test_a_retry_by_hand_is_refused_once_another_run_has_voided_its_delete(lake,
     assert "start a new run" in lake.finished(failed)["error"] and flow.ids() == [1]
 
 
+@pytest.mark.long
 def test_a_failed_commit_stops_its_subscription_until_it_is_retried_or_skipped(lake, flow):
     flow.deploy('attempts = 1\nconcurrency = 4\nenv.POISON = "1"')
     flow.insert(1, 2, 3)
@@ -127,6 +128,7 @@ def test_a_failed_commit_stops_its_subscription_until_it_is_retried_or_skipped(l
     assert flow.settled() == [1, 3] and not lake.stopped(flow.name)
 
 
+@pytest.mark.long
 def test_a_subscriber_gets_a_branch_when_it_is_published_also_past_a_compaction(lake, flow):
     flow.deploy()
     flow.insert(1)
@@ -141,6 +143,7 @@ def test_a_subscriber_gets_a_branch_when_it_is_published_also_past_a_compaction(
     assert (flow.settled(), flow.resets()) == ([1, 2, 3, 4], 0)
 
 
+@pytest.mark.long
 def test_a_subscriber_continues_after_an_undeploy_and_a_rename(lake, flow):
     flow.deploy()
     flow.change("pause")
@@ -158,6 +161,7 @@ def test_a_subscriber_continues_after_an_undeploy_and_a_rename(lake, flow):
     assert len(lake.metadata(f"shop.{flow.name}")["snapshots"]) == 4
 
 
+@pytest.mark.long
 def test_expiry_gives_a_reset_only_if_the_changes_cannot_be_read(lake, flow):
     flow.deploy("attempts = 1")
     flow.insert(1)
@@ -172,6 +176,7 @@ def test_expiry_gives_a_reset_only_if_the_changes_cannot_be_read(lake, flow):
         assert (flow.settled(), flow.resets()) == (list(range(1, ids[-1] + 1)), resets)
 
 
+@pytest.mark.long
 def test_a_worker_can_begin_with_the_existing_rows_and_again_for_a_new_output(lake, flow):
     flow.insert(1, 2)
     lake.sql(f"DELETE FROM {flow.source} WHERE id = 1")
@@ -200,6 +205,7 @@ def test_a_batch_waits_until_it_is_full_or_old(lake, flow):
     assert flow.consumed() == [1, 2, 3]
 
 
+@pytest.mark.long
 def test_a_restored_queue_repeats_no_message_and_drops_none_that_reuses_an_offset(lake, flow):
     direct = Flow(lake)
     flow.consume()

@@ -105,6 +105,7 @@ def test_a_deploy_refuses_outputs_that_cannot_work(workers):
     assert workers.call("GET", "/catalog/v1/namespaces/refused/tables")["identifiers"] == []
 
 
+@pytest.mark.long
 def test_redone_intervals_replace_their_rows_and_the_contracts_worker_follows(workers):
     def deploy(sign):
         body = f"day = ctx.interval_start.day + 1; ctx.outputs['rows'].append(dict(id={sign}day, day=f'2025-03-{{day}}'))"

@@ -148,6 +148,7 @@ LONG = [pytest.mark.long, pytest.mark.timeout(3600)]
 DEFAULT = pytest.param(0, 1, marks=pytest.mark.timeout(900))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("seed", "rounds"), [DEFAULT, *(pytest.param(seed, 2, marks=LONG) for seed in range(1, 4))])
 def test_the_last_table_equals_one_query_over_the_first(tmp_path, seed, rounds):
     with pipelines(tmp_path, MAINTENANCE) as lake:

@@ -151,6 +151,7 @@ def test_an_idle_platform_sends_no_statement_even_when_it_is_scraped(workers, se
         time.sleep(0.5)
 
 
+@pytest.mark.long
 def test_the_database_can_be_named_in_a_file_and_metrics_show_its_waiting_job(tmp_path):
     (tmp_path / "url").write_text("managed\r\n")
     keys = {"platform.postgres": None, "platform.postgres_file": str(tmp_path / "url")}

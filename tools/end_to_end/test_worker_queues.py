@@ -237,6 +237,7 @@ def test_conditional_writes_lose_no_update(client):
     assert state.set("counter", 0, version=0) not in versions
 
 
+@pytest.mark.long
 def test_batches_run_in_order_and_a_failed_message_is_set_aside_and_can_be_retried(lake, client):
     queue, settings = client.queue("jobs"), 'attempts = 2\nconcurrency = 4\n[[trigger]]\nqueue = "jobs"\nbatch = 2'
     with Gate(lake) as gate:

@@ -98,6 +98,7 @@ def test_a_revision_that_reached_only_iceberg_takes_effect_after_a_crash(workers
     assert_stores_agree(workers)
 
 
+@pytest.mark.long
 def test_without_sql_runs_start_only_if_postgres_has_all_revisions(workers):
     def without_sql():
         with killed(workers):
@@ -161,6 +162,7 @@ def test_of_two_racing_halves_of_a_cycle_one_is_refused(workers):
     assert_stores_agree(workers)
 
 
+@pytest.mark.long
 def test_deployments_return_paused_when_postgres_is_lost_even_if_recovery_is_interrupted(workers):
     settings = """trigger = [{cron = "0 0 1 1 *", start = 2999-01-01}, {queue = "kept"}]
         output.rows = {table = "recovery.rows", columns = ["n int"]}"""

@@ -233,6 +233,7 @@ def test_without_a_working_runc_required_stops_the_start_and_off_runs_workers(
         wait_until(lambda: not started.keys() & up.processes().keys(), lambda: started)
 
 
+@pytest.mark.long
 def test_a_lake_of_release_0_3_0_without_a_working_runc_serves_sql_and_refuses_workers(
     tmp_path: pathlib.Path, recorded_postgres: None
 ) -> None:

@@ -171,7 +171,7 @@ def test_files_and_privileges_are_confined(workers: Workers, user: str) -> None:
         assert json.loads(seen) == expected | {"user": NOBODY if user == "root" else 0}
 
 
-@pytest.mark.sample("ordinary")
+@pytest.mark.long
 def test_a_worker_wakes_a_granted_database_and_cannot_reach_it_otherwise(workers: Workers) -> None:
     database = Database.create(workers.platform, "app", idle="1s")
     with database.connect() as session:
@@ -218,8 +218,8 @@ def test_each_limit_stops_only_its_own_run(workers: Workers, user: str) -> None:
     assert workers.finished(bystander)["state"] == "cancelled"
 
 
+@pytest.mark.sample("root-platform")
 @pytest.mark.parametrize("victims", ["platform", "runc", "parent", "platform parent runc"])
-@pytest.mark.sample("*-platform", "root-platform parent runc")
 def test_a_kill_leaves_no_sandbox(workers: Workers, victims: str) -> None:
     platform, directory = workers.platform, workers.path / "sandboxes"
 

@@ -88,6 +88,7 @@ def stored_event(workers, run):
     return workers.call("GET", f"/v1/runs/{run['id']}")["event"]
 
 
+@pytest.mark.sample("none-deploy", "sequential-pause", "parallel-outage")
 @pytest.mark.parametrize("cause", ["deploy", "pause", "outage"])
 @pytest.mark.parametrize("catchup", ["none", "sequential", "parallel"])
 def test_each_catchup_policy_runs_exactly_its_intervals(workers, name, catchup, cause):

@@ -116,7 +116,7 @@ def check(*readers):
     return marks.require_right(readers[0].lake, lambda: {it.name: text for it in readers if (text := it.difference())})
 
 
-@pytest.mark.sample("date-America/Los_Angeles-*", "timestamp-Asia/Tokyo-*")
+@pytest.mark.sample("date-America/Los_Angeles-insert")
 @pytest.mark.parametrize("change", ["insert", "update"])
 @pytest.mark.parametrize("zone", ["America/Los_Angeles", "Asia/Tokyo"])
 @pytest.mark.parametrize("type", ["date", "timestamp", "timestamptz"])
@@ -130,7 +130,7 @@ def test_a_late_row_repeats_its_local_day_and_no_other(lake, type, zone, change)
     assert check(reader) == [] and reader.repeated() == [ticks[1]]
 
 
-@pytest.mark.sample("2d-2-*")
+@pytest.mark.sample("2d-2-2025-11-01T23:30-07:00-repeated0")
 @pytest.mark.parametrize(
     ("lookback", "days", "late", "repeated"),
     [("2d", 2, "2025-11-01T23:30-07:00", [0, 1, 2]), ("2d", 2, "2025-10-30T00:00-07:00", [0]), ("all", 40000, "1960-01-01T00:00Z", [0, 1, 2, 3])],
@@ -145,6 +145,7 @@ def test_a_late_row_repeats_the_later_days_that_look_back_to_it(lake, lookback, 
     assert check(reader) == [] and reader.repeated() == [ticks[it] for it in repeated]
 
 
+@pytest.mark.long
 def test_the_repeated_hour_of_a_clock_change_reaches_a_monthly_reader(lake):
     zone = "America/Los_Angeles"
     hours = moments("2025-11-02T01:00-07:00", "2025-11-02T01:00-08:00", "2025-11-02T02:00-08:00")
@@ -156,6 +157,7 @@ def test_the_repeated_hour_of_a_clock_change_reaches_a_monthly_reader(lake):
     assert (hourly.repeated(), monthly.repeated()) == ([hours[1]], [monthly.ticks[1]])
 
 
+@pytest.mark.long
 def test_rows_without_a_time_or_far_outside_the_intervals_start_no_other_run(lake):
     source = new_table(lake, ORDERS)
     reader = Reader(lake, source)
@@ -165,6 +167,7 @@ def test_rows_without_a_time_or_far_outside_the_intervals_start_no_other_run(lak
     assert check(reader) == [] and set(reader.repeated()) <= set(MARCH[:-1])
 
 
+@pytest.mark.long
 def test_a_commit_during_a_run_repeats_that_run(lake):
     source = new_table(lake, ORDERS)
     reader = Reader(lake, source, MARCH[:2])
@@ -179,6 +182,7 @@ def test_a_commit_during_a_run_repeats_that_run(lake):
     assert check(reader) == []
 
 
+@pytest.mark.long
 def test_old_rows_that_a_lost_attempt_commits_during_its_retry_are_replaced(lake):
     source = new_table(lake, ORDERS)
     reader = Reader(lake, source, MARCH[:2])
@@ -198,6 +202,7 @@ def test_old_rows_that_a_lost_attempt_commits_during_its_retry_are_replaced(lake
     assert check(reader) == []
 
 
+@pytest.mark.long
 def test_a_run_that_fails_until_its_source_is_corrected_is_not_repeated(lake):
     source = new_table(lake, "('2025-03-01T10:00:00Z', 1), ('2025-03-02T10:00:00Z', 13)")
     reader = Reader(lake, source, MARCH[:2])
@@ -210,7 +215,7 @@ def test_a_run_that_fails_until_its_source_is_corrected_is_not_repeated(lake):
     assert check(reader) == [] and reader.repeated() == []
 
 
-@pytest.mark.sample("TRUNCATE*")
+@pytest.mark.long
 @pytest.mark.parametrize(
     "statement",
     [
@@ -226,6 +231,7 @@ def test_a_full_refresh_of_the_source_empties_the_intervals_that_it_lacks(lake, 
     assert check(reader) == []
 
 
+@pytest.mark.long
 def test_a_reader_of_a_view_follows_the_table_behind_it(lake):
     source = new_table(lake, ORDERS)
     lake.sql(f"CREATE VIEW {source}_view AS SELECT * FROM {source}")
@@ -234,6 +240,7 @@ def test_a_reader_of_a_view_follows_the_table_behind_it(lake):
     check(reader)
 
 
+@pytest.mark.long
 def test_a_table_that_is_swapped_in_by_renames_is_followed(lake):
     source, staged = new_table(lake, ORDERS), new_table(lake, "('2025-03-02T11:00:00Z', 8)")
     reader = Reader(lake, source)
@@ -242,6 +249,7 @@ def test_a_table_that_is_swapped_in_by_renames_is_followed(lake):
     check(reader)
 
 
+@pytest.mark.long
 def test_a_change_while_the_reader_is_undeployed_is_found_after_its_snapshots_have_expired(lake):
     source = new_table(lake, ORDERS)
     reader = Reader(lake, source)
@@ -253,6 +261,7 @@ def test_a_change_while_the_reader_is_undeployed_is_found_after_its_snapshots_ha
     check(reader)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mode", [REPLACE_INTERVAL, pytest.param("", marks=pytest.mark.long)], ids=["replace_interval", "append"])
 def test_a_change_reaches_the_intervals_of_an_earlier_schedule(lake, mode):
     source = new_table(lake, "('2025-03-01T00:30:00Z', 1), ('2025-03-01T01:30:00Z', 2)")
@@ -263,6 +272,7 @@ def test_a_change_reaches_the_intervals_of_an_earlier_schedule(lake, mode):
     marks.require_right(lake, lambda: {} if (n := lake.sql(f"SELECT sum(n) FROM {reader.table}")) == [[9]] else {reader.name: n})
 
 
+@pytest.mark.long
 def test_a_compaction_of_the_source_makes_nothing_stale(lake):
     source = new_table(lake, ORDERS)
     lake.sql(f"INSERT INTO {source} VALUES ('2025-03-01T11:00:00Z', 8)")
@@ -272,6 +282,7 @@ def test_a_compaction_of_the_source_makes_nothing_stale(lake):
     assert check(reader) == [] and reader.repeated() == [MARCH[2]]
 
 
+@pytest.mark.long
 def test_a_rollback_of_the_output_is_repaired(lake):
     source = new_table(lake, ORDERS)
     reader = Reader(lake, source, MARCH[:2])

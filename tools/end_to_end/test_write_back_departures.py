@@ -91,6 +91,7 @@ def test_nodes_that_all_stop_upload_their_backlog_and_empty_ones_take_over(fleet
     assert missing(objects, fleet["c"].read) == []
 
 
+@pytest.mark.long
 def test_half_of_the_nodes_hand_dirty_keys_to_the_others(fleet, folder):
     launch(fleet, NAMES)
     with fleet.faults(*refused_uploads(folder)):
@@ -102,6 +103,7 @@ def test_half_of_the_nodes_hand_dirty_keys_to_the_others(fleet, folder):
     assert missing(objects, fleet.at_origin) == []
 
 
+@pytest.mark.long
 def test_a_drained_node_gets_no_log_back_while_it_spends_its_delay(fleet, folder):
     launch(fleet, "ab")
     launch(fleet, "c", {"server.drain_delay": "4s", "cluster.warm_window": "10m"})

@@ -97,6 +97,7 @@ def test_a_member_without_the_origin_gives_up_its_partitions(origin, tmp_path, f
         assert_uploaded(cluster, objects)
 
 
+@pytest.mark.long
 def test_a_member_that_may_only_read_gives_up_its_partitions(origin, tmp_path, folder):
     with WriteBackCluster(origin, tmp_path, KEYS) as cluster:
         cluster.form("a", "b", "c")

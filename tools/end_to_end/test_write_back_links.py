@@ -58,6 +58,7 @@ def assert_serves(cluster, writer, reader):
     assert None not in map(cluster.at_origin, keys)
 
 
+@pytest.mark.sample("one-way")
 @pytest.mark.parametrize("links", [[("a", "b")], both_ways("a", "b", "c")], ids=["one-way", "two-links"])
 def test_the_ends_of_a_broken_link_talk_through_a_third_member(links, cluster):
     def is_forwarded(report):
@@ -118,6 +119,7 @@ def test_a_member_that_cannot_read_the_origin_gets_new_layouts_from_the_others(c
     wait_until(cluster["d"].is_ready, cluster.describe)
 
 
+@pytest.mark.long
 def test_a_member_that_cannot_confirm_its_layout_serves_no_old_version(origin, tmp_path):
     prefix = f"unconfirmed-{PREFIX}"
     with LinkedCluster(origin, tmp_path, KEYS, shards=1) as cluster:

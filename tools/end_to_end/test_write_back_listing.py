@@ -144,6 +144,7 @@ def test_a_page_may_end_at_a_key_that_is_also_a_directory(cluster, clients, fold
         assert listed(clients, version, 1, Prefix=folder.prefix, Delimiter=delimiter) == folder.expected(folder.prefix, delimiter)
 
 
+@pytest.mark.long
 def test_pages_are_exact_behind_many_tombstones_and_across_many_common_prefixes(cluster, clients, folder):
     buried = [f"b/{number:02}" for number in range(40)]
     folder.put(*buried, "c")

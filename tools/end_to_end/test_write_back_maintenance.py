@@ -145,6 +145,7 @@ def drain(clients, name, waits_for_moves):
     wait_for_redundancy(cluster, waits_for_moves)
 
 
+@pytest.mark.long
 @pytest.mark.timeout(900)
 @sizes("is_full", False, True)
 def test_restarts_a_join_and_a_drain_fail_no_retried_request_and_leave_no_unresolved_attempt(is_full, origin, tmp_path):

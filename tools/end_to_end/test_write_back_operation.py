@@ -237,6 +237,7 @@ def readiness(node):
     return requests.get(f"http://127.0.0.1:{node.admin_port}/readyz", timeout=30).text
 
 
+@pytest.mark.long
 def test_accept_loss_recovers_the_partitions_of_two_wiped_nodes(cluster, folder):
     with cluster.faults(*refused_uploads(folder)):
         objects = write_objects(cluster, folder, 32)
@@ -262,6 +263,7 @@ def test_accept_loss_recovers_the_partitions_of_two_wiped_nodes(cluster, folder)
     assert differing(cluster.at_origin, objects) == lost
 
 
+@pytest.mark.long
 def test_a_drained_member_exits_only_when_nothing_depends_on_its_store(cluster, folder):
     with cluster.faults(*refused_uploads(folder)):
         objects, drained = write_objects(cluster, folder), cluster["d"]

@@ -54,6 +54,7 @@ def agreement(keys, ranks):
 
 
 # Small objects fill the log of a partition, and large ones the stores.
+@pytest.mark.long
 @sizes("filler_bytes", 30 * KIB, 4 * MIB)
 def test_an_outage_loses_nothing_and_the_backlog_drains_oldest_first(filler_bytes, origin, tmp_path):
     prefix = f"outage-{filler_bytes}/"

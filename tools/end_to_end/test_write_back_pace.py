@@ -145,6 +145,7 @@ def commit_slow_files(cluster, table):
     cluster["a"].write(f"{table}/metadata/snap-{uuid.uuid4().hex}.avro", b"commit")
 
 
+@pytest.mark.sample("by_put-503-SlowDown-PUT")
 @pytest.mark.parametrize(
     "write, status, code, method",
     [(by_put, 503, "SlowDown", "PUT"), (by_put, 500, "InternalError", "PUT"), (by_parts, 503, "SlowDown", "PUT"), (by_parts, 503, "SlowDown", "POST")],
