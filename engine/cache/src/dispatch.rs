@@ -21,19 +21,10 @@ pub(crate) fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
             fill::span::split_read(shard, call);
             fill::serve_read(shard, delivered);
         }
-        Call::Prepare(want) => {
-            fill::ahead::serve_prepare(shard, want);
-            *delivered = Call::Empty;
-            delivered.reply();
-        }
+        Call::Prepare(_) | Call::Promote(_) | Call::Rewind(_) => serve_notice(shard, delivered),
         Call::Adopt(_) => fill::serve_adopt(shard, delivered),
         Call::Offer(offer, leader) => {
             fill::span::serve_offer(shard, offer, leader.take());
-            delivered.reply();
-        }
-        Call::Promote(want) => {
-            fill::schedule::promote(shard, want);
-            *delivered = Call::Empty;
             delivered.reply();
         }
         Call::Replicate(call) => {
@@ -50,11 +41,6 @@ pub(crate) fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
         Call::Purge(_) => purge::serve_here(shard, delivered),
         Call::Relieve(call) => {
             stall::serve(shard, call);
-            delivered.reply();
-        }
-        Call::Rewind(want) => {
-            want.expect_read(shard);
-            *delivered = Call::Empty;
             delivered.reply();
         }
         Call::Forget(_) => invalidate::serve_forget(shard, delivered),
@@ -90,4 +76,16 @@ pub(crate) fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
             delivered.reply();
         }
     }
+}
+
+/// Handles a call about a block whose sender awaits no reply.
+fn serve_notice(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
+    match &mut *delivered {
+        Call::Prepare(want) => fill::ahead::serve_prepare(shard, want),
+        Call::Promote(want) => fill::schedule::promote(shard, want),
+        Call::Rewind(want) => want.expect_read(shard),
+        _ => {}
+    }
+    *delivered = Call::Empty;
+    delivered.reply();
 }
