@@ -24,7 +24,8 @@ pub enum Mutation {
     PurgeMissesFills,
     /// The missing bytes of a version are requested without `If-Match`, and trusted.
     ResumeUnmatched,
-    /// The later parts of a read are used whichever version they name.
+    /// The later parts of a read are used whichever version they name. The race is too rare for random workloads, so a
+    /// test of its own provokes it.
     PartsUnmatched,
     /// The body of a write is attributed to whichever version the origin reports next.
     WrittenUnmatched,
@@ -56,7 +57,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// The bugs that affect a single node.
-    pub const ALL: [Mutation; 15] = [
+    pub const ALL: [Mutation; 14] = [
         Mutation::MappingFieldByField,
         Mutation::NoBumpBeforeRelay,
         Mutation::NoBumpAfterRelay,
@@ -65,7 +66,6 @@ impl Mutation {
         Mutation::LeaseFreedAtSubmit,
         Mutation::PurgeMissesFills,
         Mutation::ResumeUnmatched,
-        Mutation::PartsUnmatched,
         Mutation::WrittenUnmatched,
         Mutation::TombstoneAfterRelay,
         Mutation::ListingHoldsCalls,

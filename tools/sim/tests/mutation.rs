@@ -12,7 +12,7 @@ use nilas_sim::never_worse::{self, Fault};
 use nilas_sim::scenario::DeviceShare;
 
 /// A mistake, the first seed that showed it, and words of what is seen.
-const KNOWN: [(Mutation, u64, &str); 14] = [
+const KNOWN: [(Mutation, u64, &str); 13] = [
     (Mutation::MappingFieldByField, 96, "is not"),
     (Mutation::NoBumpBeforeRelay, 4, "arrived at"),
     (Mutation::NoBumpAfterRelay, 25, "was acknowledged before"),
@@ -21,7 +21,6 @@ const KNOWN: [(Mutation, u64, &str); 14] = [
     (Mutation::LeaseFreedAtSubmit, 37, "is not of version"),
     (Mutation::PurgeMissesFills, 25, "purged"),
     (Mutation::ResumeUnmatched, 17, "is not of version"),
-    (Mutation::PartsUnmatched, 1, "is not of version"),
     (Mutation::WrittenUnmatched, 400, "is not of version"),
     (Mutation::ListingHoldsCalls, 255, "hangs"),
     (Mutation::ReplicaOutlivesMapping, 3, "was acknowledged before"),
