@@ -24,6 +24,7 @@ pub mod load;
 mod load_test;
 pub mod machine;
 pub mod object;
+pub mod operations;
 mod option;
 pub mod paths;
 pub mod peers;

@@ -58,6 +58,13 @@ enum Action {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
+    /// Times every S3 operation, cold and warm, beside direct requests and nginx, and counts its origin requests.
+    #[command(disable_help_flag = true)]
+    Operations {
+        /// Passed on to `python -m lakehouse.operations`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Cold reads from an origin that throttles, beside a direct client and beside throttled tables.
     #[command(disable_help_flag = true)]
     Throttling {
@@ -190,6 +197,7 @@ fn run(action: Action) -> Result<()> {
         Action::Platform(command) => command.run(),
         Action::Day { arguments } => day::run(&arguments),
         Action::LargeNode { arguments } => large_node::run(&arguments),
+        Action::Operations { arguments } => nilas_perf::operations::run(&arguments),
         Action::Throttling { arguments } => nilas_perf::throttling::run(&arguments),
         Action::Repeated { arguments } => nilas_perf::repeated::run(&arguments),
         Action::Paths { options, keep } => paths::run(&options, &keep),
