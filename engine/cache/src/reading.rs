@@ -4,6 +4,6 @@
 pub use crate::home::open::{Arrival, SequentialReads, first_question};
 pub use crate::object::identity::{Digest16, Geometry, HomeHash, NameRef, block_id};
 pub use crate::object::purge_log::Era;
-pub use crate::owner::fill::ahead::has_room_ahead;
+pub use crate::owner::fill::ahead::{has_room_ahead, room_ahead};
 pub use crate::owner::fill::parts::{BLOCKS_AHEAD_MAX, Parts};
 pub use crate::owner::fill::read_kind;

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use nilas_base::{ByteRange, HashMap, Monotonic, ShardId};
 use nilas_cache::reading::{
     Arrival, BLOCKS_AHEAD_MAX, Digest16, Era, Geometry, HomeHash, NameRef, Parts, SequentialReads,
-    block_id, first_question, has_room_ahead, read_kind,
+    block_id, first_question, has_room_ahead, read_kind, room_ahead,
 };
 use nilas_shards::Doorbell;
 use nilas_shards::eviction::EvictionKind;
@@ -242,7 +242,9 @@ impl<'a> Player<'a> {
         let range = ByteRange::new(rest.start.max(*ahead_end), rest.end);
         let limit =
             (u64::from(want.index) + 1 + u64::from(BLOCKS_AHEAD_MAX)) * self.shape.block_bytes;
-        let mut parts = self.parts(range, read_bytes).up_to(limit);
+        let usage = self.stores[usize::from(self.shape.door.0)].usage();
+        let room_end = range.start + room_ahead(&usage) * u64::from(self.shape.shards);
+        let mut parts = self.parts(range, read_bytes).within(rest.start, limit.min(room_end));
         *ahead_end = parts.rest().end;
         let first = if range.start == rest.start { parts.next() } else { None };
         parts.for_each(|part| self.prepare(want.object, part, self.shape.door));

@@ -33,7 +33,7 @@ use crate::source::Reply;
 pub(super) struct LaterParts {
     parts: Vec<(ByteRange, oneshot::Sender<Claim>)>,
     ticket: Ticket,
-    /// For an unknown object: the end of the read, and the blocks that were paid for it.
+    /// For an unknown object: the end of the read, and the blocks that the account gets if the object is longer.
     payment: Option<(u64, u64)>,
 }
 
@@ -58,11 +58,16 @@ impl LaterParts {
         if !plan.is_part() {
             let blocks =
                 parts.rest().len().div_ceil(block_bytes).saturating_sub(FIRST_REQUEST_BLOCKS);
-            // Download tools request the first megabytes of every object, however small. That must not cost the head start.
-            let reserve = if read.sectors.start == 0 { BLOCKS_AHEAD_MAX.into() } else { 0 };
+            // Download tools request the first megabytes of every object, however small. That must not cost the head start,
+            // and success earns little towards it.
+            let (reserve, earned) = match read.sectors.start {
+                0 => (BLOCKS_AHEAD_MAX.into(), 1),
+                _ => (0, read.bytes.min(window_bytes) / block_bytes),
+            };
             let history = prefetch::history(shard, asking.signer);
             is_affordable = is_affordable && history.is_some_and(|it| it.pay(blocks, reserve));
-            later.payment = Some((read.sectors.end, if is_affordable { blocks } else { 0 }));
+            later.payment =
+                Some((read.sectors.end, earned + if is_affordable { blocks } else { 0 }));
         }
         let Some(first) = parts.next().filter(|_| is_affordable) else { return later };
         plan.request(first);
@@ -77,10 +82,10 @@ impl LaterParts {
 
     /// Offers the parts to the owners of their blocks, as bytes of the version that the first response has named.
     pub(super) async fn spread(self, shard: &Rc<Shard>, mapping: &Arc<Mapping>, signer: &Signer) {
-        if let Some((end, paid_blocks)) = self.payment
+        if let Some((end, blocks)) = self.payment
             && let Some(history) = prefetch::history(shard, signer).filter(|_| end < mapping.length)
         {
-            history.deposit(paid_blocks + 1);
+            history.deposit(blocks);
         }
         // Without an ETag, two responses cannot be shown to agree.
         if &*mapping.etag == EMPTY_ETAG {

@@ -20,9 +20,20 @@ use crate::telemetry::sizing;
 /// of the limit for all fills, so waiting readers still find memory.
 const AHEAD_DIVISOR: u64 = 4;
 
+/// How much more read-ahead a store takes.
+pub fn room_ahead(usage: &Usage) -> u64 {
+    (usage.budget_bytes / AHEAD_DIVISOR).saturating_sub(usage.in_flight_bytes)
+}
+
 /// Whether a store has room for `bytes` more of read-ahead.
 pub fn has_room_ahead(usage: &Usage, bytes: u64) -> bool {
-    usage.in_flight_bytes + bytes <= usage.budget_bytes / AHEAD_DIVISOR
+    bytes <= room_ahead(usage)
+}
+
+/// How much more read-ahead the node takes, if all shards are as busy as this one.
+pub(crate) fn room_bytes(shard: &Shard, class: StoreClass) -> u64 {
+    room_ahead(&shard.owner.stores.borrow_mut().of(class).usage())
+        * u64::from(shard.geometry.shards)
 }
 
 /// How much one more reader can fetch at once without taking the room of others, if all shards are as busy as this one.

@@ -54,6 +54,14 @@ impl Parts {
         self
     }
 
+    /// As [`Parts::up_to`], but keeps a first part that starts at `position`, where the reader is.
+    #[inline]
+    #[must_use]
+    pub fn within(self, position: u64, limit: u64) -> Parts {
+        let first_end = self.sector_start() + self.part_bytes;
+        self.up_to(if self.rest.start == position { limit.max(first_end) } else { limit })
+    }
+
     /// The bytes of the parts that are left.
     pub fn rest(&self) -> ByteRange {
         self.rest

@@ -412,8 +412,12 @@ impl<'a> Stream<'a> {
         let read_bytes = if self.ahead_end == self.start { wanted.len() } else { u64::MAX };
         let range = ByteRange::new(self.ahead_end.max(wanted.start), wanted.end);
         let block_end = (u64::from(want.index) + 1) * self.shard.geometry.block_bytes;
-        let parts = ahead::parts_of(self.shard, self.mapping.class, range, read_bytes)
-            .up_to(block_end + self.window_bytes());
+        let mut parts = ahead::parts_of(self.shard, self.mapping.class, range, read_bytes);
+        if wanted.end > block_end {
+            // An owner would drop a part for which it has no room, and the reader would then fetch it block by block.
+            let room_end = range.start + ahead::room_bytes(self.shard, self.mapping.class);
+            parts = parts.within(wanted.start, room_end.min(block_end + self.window_bytes()));
+        }
         self.ahead_end = parts.rest().end;
         if range.start == wanted.start {
             return ahead::prepare_after(self.shard, want, parts);
