@@ -253,7 +253,7 @@ impl Store {
         let write = Write { id: WriteId(shard.next_request_id()), touched: Touched::Key(name) };
         match invalidate::begin(shard, &write).await {
             Ok(Some(began)) => {
-                let brought = (Brought { etag: etag.into(), bytes }, began);
+                let brought = (Brought { etag: etag.into(), bytes, headers: None }, began);
                 written::settle(shard, name, (write.id, Stage::Settled), brought, &Signer::Node)
                     .await;
             }

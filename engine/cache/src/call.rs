@@ -487,6 +487,8 @@ pub struct Brought {
     pub etag: Box<str>,
     /// The whole object. Its memory is released when the last slice is dropped.
     pub bytes: Bytes,
+    /// The headers of that response, if a client has written the object.
+    pub headers: Option<http::HeaderMap>,
 }
 
 /// The state of a write.

@@ -9,6 +9,7 @@ mod folders;
 mod histogram;
 mod label;
 mod peer;
+mod request_account;
 mod savings;
 mod shard;
 mod tables;
@@ -27,6 +28,7 @@ pub use label::{
     PeerRefusal, PurgeKind, Resource, StatusClass, Tier, WriteAllocation,
 };
 use nilas_service::balance::TableBalance;
+use request_account::RequestAccount;
 pub use shard::{ShardCells, ShardCounters};
 use tables::TableCounters;
 
@@ -43,13 +45,16 @@ pub struct Metrics {
 impl Metrics {
     /// Creates the counters for `shard_count` shards: the reading side, and one writing side per shard, in order.
     pub fn new(shard_count: usize) -> (Metrics, Vec<ShardCounters>) {
-        let cells: Vec<Arc<ShardCells>> = (0..shard_count).map(|_| Arc::default()).collect();
+        let cells: Arc<[Arc<ShardCells>]> = (0..shard_count).map(|_| Arc::default()).collect();
         let tables = Arc::new(TableCounters::new(shard_count));
-        let writer = |(shard, cells)| ShardCounters::writing(shard, cells, Arc::clone(&tables));
+        let account = Arc::new(RequestAccount::new(Arc::clone(&cells)));
+        let writer = |(shard, cells)| {
+            ShardCounters::writing(shard, cells, Arc::clone(&tables), Arc::clone(&account))
+        };
         let writers: Vec<ShardCounters> = cells.iter().cloned().enumerate().map(writer).collect();
         let io_paths = writers.iter().map(|writer| Arc::clone(writer.io_paths())).collect();
         let (device, devices) = Default::default();
-        (Metrics { shards: cells.into(), device, devices, tables, io_paths }, writers)
+        (Metrics { shards: cells, device, devices, tables, io_paths }, writers)
     }
 
     /// The optional I/O paths of each shard.

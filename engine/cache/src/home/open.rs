@@ -21,6 +21,7 @@ mod spread;
 pub(crate) mod table;
 mod tail;
 mod torn;
+pub(crate) mod unconfirmed;
 mod untagged;
 pub(crate) mod uploaded;
 

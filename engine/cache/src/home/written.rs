@@ -3,7 +3,7 @@
 //! After the origin has accepted a write, the key's home shard keeps the body and sends a HEAD for the headers that
 //! readers need. The writer does not wait for the HEAD, and readers that arrive meanwhile share it. The body is then
 //! stored like a fill, provided that the HEAD returns the write's ETag and length, and that no other write to the key
-//! has overlapped.
+//! has overlapped. If the node has saved no request to pay for the HEAD, `open::unconfirmed` stores a data file without it.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -18,13 +18,14 @@ use nilas_origin::Signer;
 use nilas_shards::Delivered;
 
 use crate::call::{Brought, Call, NameCall, Requester, Stage, WriteId, WrittenCall};
+use crate::home::open::unconfirmed;
 use crate::home::persist::End;
 use crate::home::{broadcast, invalidate, open, residency};
 use crate::metrics::WriteAllocation;
 use crate::mutation::Mutation;
 use crate::object::epoch::Moment;
 use crate::object::identity::{NameRef, ObjectName};
-use crate::object::mapping::Mapping;
+use crate::object::mapping::{Mapping, StoreClass};
 use crate::owner::protect::WRITTEN_USES;
 use crate::port::read::{self, ReadRequest};
 use crate::shard::Shard;
@@ -108,16 +109,24 @@ fn skip_reason(shard: &Shard, name: NameRef<'_>, is_alone: bool) -> Option<Write
         .then_some(WriteAllocation::NoRoom)
 }
 
-fn keep(shard: &Rc<Shard>, name: NameRef<'_>, brought: Brought, signer: Signer) {
+fn keep(shard: &Rc<Shard>, name: NameRef<'_>, mut brought: Brought, signer: Signer) {
     let moment = shard.moment(name, shard.geometry.home_hash(name));
-    let end = Cell::new(WriteAllocation::Unproven);
-    let (name, written) = (name.to_name(), Rc::new(Written { brought, moment, end }));
+    let headers = brought.headers.take().filter(|_| !is_head_affordable(shard, name));
+    let (name, length) = (name.to_name(), brought.bytes.len() as u64);
+    let written = Rc::new(Written { brought, moment, end: Cell::new(WriteAllocation::Unproven) });
     let mut table = shard.home.written.borrow_mut();
     table.by_name.insert(Arc::clone(&name), Rc::clone(&written));
     table.asking += 1;
     drop(table);
-    let (asked, asking) = open::ask_beforehand(shard, &name, signer);
     let keeping = Rc::clone(shard);
+    if let Some(mapping) = headers.and_then(|it| unconfirmed::mapping_of(shard, &name, it, length))
+    {
+        return shard.spawn(async move {
+            unconfirmed::keep(&keeping, mapping, &written, &signer).await;
+            finish(&keeping, &name, &written);
+        });
+    }
+    let (asked, asking) = open::ask_beforehand(shard, &name, signer);
     shard.spawn(async move {
         let mut asking = pin!(asking);
         if keeping.reactor.timeout(RESPONSE_TIME_MAX, asking.as_mut()).await.is_err() {
@@ -126,10 +135,21 @@ fn keep(shard: &Rc<Shard>, name: NameRef<'_>, brought: Brought, signer: Signer) 
             open::let_go(&keeping, &name, &asked);
             asking.await;
         }
-        forget(&keeping, &name, &written);
-        keeping.home.written.borrow_mut().asking -= 1;
-        keeping.counters.write_allocation(written.end.get());
+        finish(&keeping, &name, &written);
     });
+}
+
+/// The next query reads new table metadata anyway, and under a write-back policy the node itself responds.
+fn is_head_affordable(shard: &Shard, name: NameRef<'_>) -> bool {
+    open::class_of(name.key) == StoreClass::Metadata
+        || shard.home.judge.borrow().is_strict(name)
+        || shard.counters.has_saved_request()
+}
+
+fn finish(shard: &Shard, name: &ObjectName, written: &Rc<Written>) {
+    forget(shard, name, written);
+    shard.home.written.borrow_mut().asking -= 1;
+    shard.counters.write_allocation(written.end.get());
 }
 
 /// Reads an object that was just written into the cache, in the background and unless the node or the origin is busy.
@@ -170,9 +190,8 @@ pub(crate) fn find(shard: &Shard, name: &ObjectName, moment: Moment) -> Option<R
 impl Written {
     /// The written bytes, if they belong to the version in `mapping` and no other write has begun.
     pub fn bytes_of(&self, shard: &Shard, mapping: &Mapping) -> Option<Bytes> {
-        let is_late =
-            shard.moment(mapping.name.as_ref().as_ref(), mapping.home_hash) != self.moment;
-        let Brought { etag, bytes } = &self.brought;
+        let is_late = !self.is_latest(shard, mapping);
+        let Brought { etag, bytes, .. } = &self.brought;
         let is_same = *etag == mapping.etag && bytes.len() as u64 == mapping.length;
         let is_believed = Mutation::WrittenUnmatched.is_planted()
             && bytes.len() as u64 >= mapping.length
@@ -184,6 +203,11 @@ impl Written {
         };
         self.end.set(how);
         (how == WriteAllocation::Kept).then(|| bytes.slice(..mapping.length as usize))
+    }
+
+    /// Whether no other write to the key has begun since this one.
+    pub(crate) fn is_latest(&self, shard: &Shard, mapping: &Mapping) -> bool {
+        shard.moment(mapping.name.as_ref().as_ref(), mapping.home_hash) == self.moment
     }
 
     /// Corrects the outcome if the owners of the blocks have found no memory for some of the bytes.

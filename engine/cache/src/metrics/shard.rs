@@ -16,6 +16,7 @@ use super::label::{
     StatusClass, Tier, WriteAllocation,
 };
 use super::peer::PeerCells;
+use super::request_account::RequestAccount;
 use super::tables::{TableCounters, TableFetch};
 use crate::object::identity::NameRef;
 
@@ -51,6 +52,10 @@ pub struct ShardCells {
     pub connections_opened: Cell,
     /// Connections closed.
     pub connections_closed: Cell,
+    /// Requests that earn for the [`RequestAccount`].
+    pub(super) requests_begun: Cell,
+    /// Origin requests that are charged to it.
+    pub(super) charged_requests: Cell,
     /// Completed requests, by operation and status class.
     pub requests: [[Cell; StatusClass::COUNT]; Operation::COUNT],
     /// Latencies, by operation and tier: from the last byte of the request head to the last byte of the response.
@@ -100,6 +105,7 @@ pub struct ShardCounters {
     cells: Arc<ShardCells>,
     shard: usize,
     tables: Arc<TableCounters>,
+    account: Arc<RequestAccount>,
     io_paths: Arc<IoPaths>,
     folders: RefCell<FolderCounts>,
     has_unpublished_folders: std::cell::Cell<bool>,
@@ -110,11 +116,13 @@ impl ShardCounters {
         shard: usize,
         cells: Arc<ShardCells>,
         tables: Arc<TableCounters>,
+        account: Arc<RequestAccount>,
     ) -> ShardCounters {
         ShardCounters {
             cells,
             shard,
             tables,
+            account,
             io_paths: Arc::default(),
             folders: RefCell::default(),
             has_unpublished_folders: false.into(),
@@ -184,6 +192,22 @@ impl ShardCounters {
     #[inline]
     pub fn received(&self, bytes: u64) {
         self.cells.received_bytes.add(bytes);
+    }
+
+    /// Counts a request of a client, or of a peer for its client.
+    #[inline]
+    pub(crate) fn request_begun(&self) {
+        self.cells.requests_begun.add(1);
+    }
+
+    /// Charges an origin request to the [`RequestAccount`].
+    pub(crate) fn charge_request(&self) {
+        self.cells.charged_requests.add(1);
+    }
+
+    /// Whether the node may send a request that no client has asked for.
+    pub(crate) fn has_saved_request(&self) -> bool {
+        self.account.has_request()
     }
 
     /// Counts a completed request. The latency runs from the last byte of its head to the last byte of its response.

@@ -94,6 +94,11 @@ impl Mapping {
         }
     }
 
+    /// Whether its headers are those of a read, so that a 304 can confirm them. Those of an upload's response lack the date.
+    pub(crate) fn is_described(&self) -> bool {
+        self.last_modified.is_some()
+    }
+
     /// Whether the origin encrypts the object with a KMS key, in one layer (SSE-KMS) or two (DSSE-KMS).
     pub(crate) fn is_under_kms(&self) -> bool {
         memchr::memmem::find(&self.headers, b"x-amz-server-side-encryption: aws:kms").is_some()

@@ -70,6 +70,9 @@ pub(super) async fn respond(
         return Err(Failure::Miss);
     }
     let serving = Serving { shard, responder, name, signer, is_own: request.is_own };
+    if !request.is_own && matches!(request.operation, Operation::Open(_) | Operation::Fill(_)) {
+        shard.counters.request_begun();
+    }
     let is_owner = shard.member().remote_owner(name).is_none();
     match &request.operation {
         Operation::Open(open) if is_owner => serving.open(open).await,

@@ -261,6 +261,7 @@ async fn handle_request(
         shard.s3.sampler.answered(client, &request);
         return next;
     }
+    shard.counters.request_begun();
     let next = route(shard, client, &request).await;
     client.set_account(None);
     audit::note_answered(shard, client, &request);

@@ -110,6 +110,7 @@ async fn relay_with(
         Ok(began) => began,
         Err(error) => return refused(shard, client, request, error.into()).await,
     };
+    shard.counters.charge_request();
     let mut asked = forward::origin_request(request, body);
     let awaited = await_origin(request, &mut asked);
     let file = rewrite.and_then(|rewrite| rewrite.take_place(&mut asked));

@@ -150,6 +150,7 @@ pub(crate) fn note(
     if let Some(ahead) = ahead
         && (want.pinned.is_some()
             || shard.home.judge.borrow().may_share(mapping.name.as_ref().as_ref()))
+        && shard.counters.has_saved_request()
     {
         fill::ahead::prepare_all(shard, mapping, signer, ahead, slice.len());
     }

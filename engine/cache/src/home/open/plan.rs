@@ -77,7 +77,7 @@ impl Plan {
         // A partial mapping needs a full response, because a 304 has no checksums.
         let if_none_match = known
             .filter(|known| !want.checksums || known.is_complete())
-            .filter(|known| &*known.etag != EMPTY_ETAG)
+            .filter(|known| &*known.etag != EMPTY_ETAG && known.is_described())
             .map(|known| known.etag.clone());
         let head = facts_only || range.is_none();
         Plan {

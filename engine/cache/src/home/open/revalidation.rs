@@ -44,7 +44,7 @@ pub(super) async fn plan(
     if want.body && needs_decryption(known, signer) {
         return Some(Plan::of_part(name, ByteRange::new(0, 1)));
     }
-    is_revalidated_by_head(shard, name.as_ref().as_ref(), want.body)
+    (!known.is_described() || is_revalidated_by_head(shard, name.as_ref().as_ref(), want.body))
         .then(|| Plan::of_revalidation(name, want))
 }
 

@@ -1,6 +1,7 @@
 //! The account that bounds what prefetch wastes. It starts empty and earns a quarter of the bytes that clients need
 //! from the origin. A prefetch is paid for in full, and refunded once it is read. So the bytes that are never read
-//! cannot exceed a quarter of the needed ones, however wrong the predictions are.
+//! cannot exceed a quarter of the needed ones, however wrong the predictions are. `metrics::request_account` bounds the
+//! requests.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

@@ -88,6 +88,7 @@ impl WriteAllocateBuffer {
         is_whole.then(|| Brought {
             etag,
             bytes: Bytes::from_owner(ReservedBytes(self.bytes, self.room)),
+            headers: Some(answer.headers.clone()),
         })
     }
 }

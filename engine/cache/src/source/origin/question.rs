@@ -4,7 +4,7 @@
 use http::header::{CONTENT_LENGTH, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, RANGE};
 use http::{HeaderMap, Method};
 use nilas_net::range::{RangeForm, Resolved, SingleRange};
-use nilas_origin::{OriginAnswer, OriginRequest};
+use nilas_origin::{Class, OriginAnswer, OriginRequest, Ticket};
 
 use super::OriginSource;
 use crate::mutation::Mutation;
@@ -16,6 +16,9 @@ use crate::source::{
 impl Source for OriginSource {
     fn ask<'a>(&'a self, question: &'a Question<'a>) -> Asking<'a> {
         Box::pin(async move {
+            if Ticket::current().class() != Class::Background {
+                self.counters.charge_request();
+            }
             let answer = self.ask_for(request_for(question), question.is_own).await?;
             if answer.status == 304 && matches!(question.condition, Condition::IfChanged(_)) {
                 return Ok(Reply::Unchanged);
