@@ -89,6 +89,21 @@ def test_what_was_just_written_is_answered_as_the_origin_answers(
     until("all are counted", lambda: kept in node.admin("/metrics"), READ_SECONDS_MAX)
 
 
+@pytest.mark.parametrize("ttl", ["0s", "1h"])
+def test_uploads_that_nobody_reads_soon_cost_few_heads_and_are_cached_all_the_same(ttl, origin, start_node, recorder, needs_node):
+    node = start_node(keys={"cache.write_allocate": "all", "cache.mutable_ttl": ttl})
+    client, through, direct = node.endpoint.boto3(), Wire(node.endpoint), Wire(origin)
+    keys, start = [f"written/unread-{ttl}/{number}" for number in range(40)], recorder.mark()
+    for key in keys:
+        client.put_object(Bucket=OBJECT_BUCKET, Key=key, Body=os.urandom(5000), ContentType="application/x-test")
+    until("all are kept", lambda: f'nilas_write_allocations_total{{how="kept"}} {len(keys)}\n' in node.admin("/metrics"), 60)
+    assert len(reads_of_objects(recorder.since(start))) <= 5 + len(keys) // 5
+    for key in keys:
+        question = Question("GET", f"/{OBJECT_BUCKET}/{key}")
+        assert differences(direct.ask(question), through.ask(question)) == [], key
+    assert {each["method"] for each in reads_of_objects(recorder.since(start))} == {"HEAD"}
+
+
 def questions(path):
     plain = Question("GET", path)
     return [
