@@ -94,9 +94,9 @@ impl Mapping {
         }
     }
 
-    /// Whether its headers are those of a read, so that a 304 can confirm them. Those of an upload's response lack the date.
+    /// Whether its headers are those of a read, so that a 304 can confirm them. Those of an upload's response are marked by an empty date.
     pub(crate) fn is_described(&self) -> bool {
-        self.last_modified.is_some()
+        self.last_modified.as_deref() != Some("")
     }
 
     /// Whether the origin encrypts the object with a KMS key, in one layer (SSE-KMS) or two (DSSE-KMS).

@@ -4,8 +4,8 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use http::HeaderMap;
 use http::header::{CONTENT_LENGTH, LAST_MODIFIED};
+use http::{HeaderMap, HeaderValue};
 use nilas_base::ByteRange;
 use nilas_origin::{AnswerBody, Signer};
 
@@ -25,14 +25,15 @@ pub(crate) fn mapping_of(
     mut headers: HeaderMap,
     length: u64,
 ) -> Option<Arc<Mapping>> {
-    headers.remove(LAST_MODIFIED);
+    headers.insert(LAST_MODIFIED, HeaderValue::from_static(""));
     headers.insert(CONTENT_LENGTH, length.into());
     let home_hash = shard.geometry.home_hash(ObjectName::as_ref(name));
     let era = shard.moment(ObjectName::as_ref(name), home_hash).era();
     let subject = Subject { name, home_hash, class: class_of(&name.key), era };
     let learned =
         learn(&shard.geometry, &subject, Asked { range: false, head: true }, 200, &headers);
-    Some(learned.ok()?.mapping).filter(|mapping| &*mapping.etag != EMPTY_ETAG)
+    Some(learned.ok()?.mapping)
+        .filter(|mapping| &*mapping.etag != EMPTY_ETAG && !mapping.is_described())
 }
 
 /// Stores the written bytes, and notes their version unless a read or another write has come first.

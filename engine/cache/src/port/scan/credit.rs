@@ -3,8 +3,8 @@
 //! cannot exceed a quarter of the needed ones, however wrong the predictions are. `metrics::request_account` bounds the
 //! requests.
 
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 const EARNING_DIVISOR: u64 = 4;
 /// The balance is at most 1/N of the memory for data.
@@ -16,6 +16,7 @@ const BALANCE_BYTES_MAX: u64 = 256 << 20;
 pub struct Credit {
     balance: AtomicU64,
     balance_max: u64,
+    is_suspended: AtomicBool,
     unread_bytes_max: u64,
     spent: AtomicU64,
     refunded: AtomicU64,
@@ -36,12 +37,18 @@ impl Credit {
 
     /// Pays for a prefetch; returns false if the balance is too low.
     pub fn spend(&self, bytes: u64) -> bool {
-        let is_paid =
-            self.balance.fetch_update(Relaxed, Relaxed, |it| it.checked_sub(bytes)).is_ok();
+        let is_paid = !self.is_suspended.load(Relaxed)
+            && self.balance.fetch_update(Relaxed, Relaxed, |it| it.checked_sub(bytes)).is_ok();
         if is_paid {
             self.spent.fetch_add(bytes, Relaxed);
         }
         is_paid
+    }
+
+    /// Pays for nothing until a miss or a used prefetch has added to the balance. Hits save requests, but a warm query
+    /// must not start the prefetch that a cold one could not afford.
+    pub(super) fn suspend(&self) {
+        self.is_suspended.store(true, Relaxed);
     }
 
     /// Returns the cost of a prefetch that a client has read.
@@ -75,6 +82,9 @@ impl Credit {
     }
 
     fn add(&self, bytes: u64) {
+        if bytes > 0 {
+            self.is_suspended.store(false, Relaxed);
+        }
         self.balance.update(Relaxed, Relaxed, |it| (it + bytes).min(self.balance_max));
     }
 }

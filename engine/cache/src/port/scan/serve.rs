@@ -165,11 +165,11 @@ impl Job {
     }
 
     fn pay(&self, name: &ObjectName, bytes: u64) -> Result<u64, Skipped> {
+        if !self.shard.counters.has_saved_request() {
+            self.credit.suspend();
+        }
         let origin = self.shard.origin.of(&name.bucket);
-        if origin.has_spare_capacity(name.as_ref())
-            && self.shard.counters.has_saved_request()
-            && self.credit.spend(bytes)
-        {
+        if origin.has_spare_capacity(name.as_ref()) && self.credit.spend(bytes) {
             Ok(bytes)
         } else {
             Err(Skipped::Declined)
