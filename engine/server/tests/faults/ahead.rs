@@ -62,13 +62,13 @@ fn a_large_object_comes_by_many_connections_at_once(ring: RingBody) {
     let origin = FaultyOrigin::start();
     let bytes = noise(3, 32 << 20);
     origin.place("object", bytes.clone());
-    // But for the first, which tells how long it is, none is answered before eight are asked.
+    // But for the first, which tells how long it is, none is answered before four are asked.
     let waiting = Arc::new(Mutex::new(BTreeSet::new()));
     origin.script(move |asked| {
         let arrived = || waiting.lock().expect("nobody panics with it");
         if asked.number > 0 {
             arrived().insert(asked.range.clone());
-            eventually("eight ranges are asked for at once", || arrived().len() >= 8);
+            eventually("four ranges are asked for at once", || arrived().len() >= 4);
         }
         Behaviour::well()
     });

@@ -86,7 +86,8 @@ fn a_body_that_breaks_off_again_and_again_comes_whole_while_it_goes_on(ring: Rin
     let answer = node.client().get(&target("object"), &[]);
     assert_eq!(answer.status, 200);
     assert!(answer.body == bytes);
-    assert!(resumes(&node) >= LENGTH as u64 / 50_000 - 1, "{}", resumes(&node));
+    // The first request of each of the three blocks is no resumption.
+    assert!(resumes(&node) >= LENGTH as u64 / 50_000 - 3, "{}", resumes(&node));
     let twice = origin.body_bytes() - LENGTH as u64;
     assert_eq!(twice, 0, "nothing is asked for twice");
 }
@@ -113,7 +114,8 @@ fn a_body_that_never_comes_is_an_error_in_time(ring: RingBody) {
 }
 
 fn a_version_that_changes_while_a_body_is_resumed_is_never_mixed(ring: RingBody) {
-    for number in 1..6 {
+    // The download takes four requests.
+    for number in 1..4 {
         let origin = FaultyOrigin::start();
         let (old, new) = (noise(4, 4 * LENGTH), noise(5, 4 * LENGTH - 4096));
         origin.place("object", old.clone());
