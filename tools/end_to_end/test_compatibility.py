@@ -216,7 +216,7 @@ def test_a_moved_lake_has_its_history_indexes_keys_deployments_and_database(rele
         assert up.sql('SELECT count(*) FROM shop."orders$snapshots"') == [[len(recorded["orders"])]]
 
 
-@pytest.mark.sample("cf79242e")
+@newest
 @pytest.mark.parametrize("release", WITH_SERVICES, ids=lambda folder: folder.name)
 def test_a_moved_lake_has_its_records_volume_state_logs_and_tokens(release, tmp_path, recorded_postgres):
     recorded = read_json(release / "services.json")
@@ -233,7 +233,6 @@ def test_the_commands_for_workers_and_services_have_their_fields(release, tmp_pa
         check_names(release, "services", services.observe_names(CURRENT, up))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("release", WITH_PIPELINE, ids=lambda folder: folder.name)
 def test_a_directory_refuses_the_data_of_another_lake(release, tmp_path):
     own = lake.unpack(release, tmp_path, "services")
@@ -251,7 +250,6 @@ def test_a_new_directory_leaves_the_workers_to_the_owner(release, tmp_path, reco
         until("it names the owner", lambda: f"on {pipeline.HOST} runs this lake's workers" in up.child.text(), lake.SECONDS_MAX)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("release", WITH_JOURNAL, ids=lambda folder: folder.name)
 @newest
 def test_the_trusted_time_continues_where_the_release_stopped(release, tmp_path, recorded_postgres):
@@ -326,7 +324,7 @@ def test_a_backup_has_the_whole_lake_and_its_subscriber_catches_up(release, use,
             assert [up.sql(pipeline.QUERIES[name]) for name in ("followed", "consumed")] == [[[1], [3], [4]], [[1], [4]]]
 
 
-@pytest.mark.sample("cf79242e")
+@newest
 @pytest.mark.parametrize("release", WITH_PIPELINE, ids=lambda folder: folder.name)
 def test_a_backup_is_updated_without_transferring_its_files_again(release, tmp_path):
     recorded = read_json(release / "pipeline.json")
@@ -348,7 +346,6 @@ def test_a_backup_is_updated_without_transferring_its_files_again(release, tmp_p
 @pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("release", WITH_BACKFILLS, ids=lambda folder: folder.name)
-@newest
 def test_interrupted_backfills_and_redos_continue_without_losing_or_repeating_a_row(release, tmp_path, recorded_postgres):
     def wait_for(**expected):
         for name, rows in expected.items():
@@ -473,7 +470,6 @@ def released_names(file_name):
     return found
 
 
-@pytest.mark.long
 def test_every_released_name_still_exists(tmp_path):
     changes = {f'default {key} "{old}"': f'default {key} "{new}"' for key, (old, new) in CHANGED_DEFAULTS.items()}
     expected = {changes.get(name, name) for name in released_names("names.txt")}

@@ -1,4 +1,5 @@
 //! Read-ahead: announces bytes to the owners of their blocks, which start to fetch them if memory is to spare.
+//! Nobody waits for a reply, so what an owner does not fetch is fetched when its reader arrives.
 
 use std::rc::Rc;
 use std::sync::Arc;
