@@ -98,7 +98,6 @@ def test_one_sign_in_and_one_sign_out_serve_all_pages(browser, lake):
     visit(browser, lake, "session")
 
 
-@pytest.mark.long
 def test_the_sql_page(browser, lake):
     visit(browser, lake, "sql")
     folder, numbers = lake.directory.parent, range(1, 20_001)
@@ -110,7 +109,6 @@ def test_the_sql_page(browser, lake):
     assert pyarrow.parquet.read_table(folder / "all.parquet").to_pylist() == rows
 
 
-@pytest.mark.long
 def test_the_workers_page(browser, lake):
     call = functools.partial(call_platform, lake)
 

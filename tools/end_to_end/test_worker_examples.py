@@ -23,7 +23,6 @@ def test_an_author_reads_about_two_thousand_words():
     assert sum(len(page.read(name).split()) for name in ("docs/WORKERS.md", "docs/workers/contract.md")) <= 2000
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("language", ["python", "javascript"])
 def test_the_guide_works_as_pasted(tmp_path, language):
     postgres.binaries()
