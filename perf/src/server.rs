@@ -9,10 +9,12 @@ mod origin;
 mod runtime;
 mod varnish;
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use nilas_base::{Clock, Monotonic};
@@ -313,11 +315,18 @@ fn said_path(folder: &Path) -> PathBuf {
     folder.join("said.txt")
 }
 
-/// A loopback address whose port was free a moment ago.
+/// A loopback address whose port was free a moment ago. The kernel may offer a port again before its server has
+/// started, so none is returned twice.
 pub(crate) fn free_address() -> Result<SocketAddr> {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
-        .and_then(|listener| listener.local_addr())
-        .doing("looking for a free port")
+    static RETURNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    loop {
+        let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+            .and_then(|listener| listener.local_addr())
+            .doing("looking for a free port")?;
+        if RETURNED.lock().expect("no holder panics").insert(address.port()) {
+            return Ok(address);
+        }
+    }
 }
 
 /// A folder that a server's worker can enter even when it gives up being root.
