@@ -233,6 +233,7 @@ def test_the_commands_for_workers_and_services_have_their_fields(release, tmp_pa
         check_names(release, "services", services.observe_names(CURRENT, up))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("release", WITH_PIPELINE, ids=lambda folder: folder.name)
 def test_a_directory_refuses_the_data_of_another_lake(release, tmp_path):
     own = lake.unpack(release, tmp_path, "services")
@@ -267,7 +268,6 @@ def test_the_trusted_time_continues_where_the_release_stopped(release, tmp_path,
             assert 0 < trusted_ms() - recorded_ms < 15 * 60_000
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("release", WITH_PIPELINE, ids=lambda folder: folder.name)
 @newest
 def test_an_owner_on_another_machine_continues_its_subscriptions_and_maintenance(release, tmp_path, recorded_postgres):
