@@ -58,6 +58,11 @@ def pytest_pycollect_makeitem():
     return made
 
 
+def pytest_itemcollected(item):
+    if item.path.name in selection.DETAILED_FILES:
+        item.add_marker(pytest.mark.detailed)
+
+
 def pytest_collection_finish():
     # Modules and collected tests live to the end, so the garbage collector need not visit them again.
     gc.freeze()

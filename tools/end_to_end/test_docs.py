@@ -10,7 +10,7 @@ import markdown_it
 import pytest
 import yaml
 
-from lakehouse import programs
+from lakehouse import programs, selection
 from lakehouse.docs import page
 from lakehouse.recorder import REPOSITORY
 
@@ -115,6 +115,10 @@ def test_every_pytest_function_and_file_that_a_page_names_exists():
     known = defined_tests() | {path.name for path in REPOSITORY.glob("tools/end_to_end/test_*.py")}
     for name in page.PAGES:
         assert sorted(set(re.findall(r"`(test_\w+(?:\.py)?)`", page.read(name))) - known) == [], name
+
+
+def test_every_detailed_file_exists():
+    assert sorted(name for name in selection.DETAILED_FILES if not (REPOSITORY / "tools/end_to_end" / name).exists()) == []
 
 
 @pytest.mark.parametrize("name", [name for name in page.PAGES if name not in NOT_GUIDES])

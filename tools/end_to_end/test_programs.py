@@ -58,6 +58,7 @@ def test_every_dependency_of_the_requirements_is_pinned():
     assert "botocore" in needed and needed - pinned == set()
 
 
+@pytest.mark.detailed
 def test_every_dependency_of_dbt_is_pinned():
     pinned = pinned_names([*clients.ISOLATED["dbt"], *clients.CONSTRAINTS.read_text().splitlines()])
     installed = {canonicalize_name(it.name) for it in importlib.metadata.distributions(path=[str(clients.python_path("dbt"))])}

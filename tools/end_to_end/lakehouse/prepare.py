@@ -1,7 +1,7 @@
 """Installs and generates what the tests of `cargo verify` would otherwise fetch on first use.
 
 `python -m lakehouse.prepare` needs no Nilas binary, so it can run during the build. With `--long`, it also installs
-Spark, Trino, CRIU and a Kubernetes node, embeds all of WordNet, and builds the release binary of `nilas-query`.
+dbt, Spark, Trino, CRIU and Kubernetes, embeds WordNet, and builds the release binary of `nilas-query`.
 """
 
 import contextlib
@@ -27,7 +27,8 @@ from . import (
 from .matrix import install
 from .wave import lake
 
-CONDA = ["cargo-deny", "docker-compose", "etcd", "helm", "kube-apiserver", "tofu"]
+CONDA = ["cargo-deny", "docker-compose", "helm", "tofu"]
+LONG_CONDA = ["etcd", "kube-apiserver"]
 
 
 @contextlib.contextmanager
@@ -40,6 +41,7 @@ def _unless_missing() -> Iterator[None]:
 
 
 def main() -> None:
+    is_long = "--long" in sys.argv
     if absent := debian_packages.absent():
         with _unless_missing():
             programs.apt_install(*absent)
@@ -48,18 +50,18 @@ def main() -> None:
     for packages in (npm.AZURITE, npm.DASHBOARD, npm.SDK):
         with _unless_missing():
             npm.install(*packages)
-    for program, package in [programs.MDBOOK, *((name, deployment.CONDA[name]) for name in CONDA)]:
+    names = CONDA + LONG_CONDA if is_long else CONDA
+    for program, package in [programs.MDBOOK, *((name, deployment.CONDA[name]) for name in names)]:
         with _unless_missing():
             programs.conda(program, package)
-    install.python_path("dbt")
     for scale in ("0.1", "0.01"):
         tables.generate(scale, lake.GENERATED)
-    with _unless_missing():
-        wordnet.embedded()
     # This leaves the modules compiled. Otherwise all test workers compile them at the same time. Errors are left to them.
     subprocess.run([sys.executable, "-m", "pytest", "--collect-only"], stdout=subprocess.DEVNULL, check=False)
-    if "--long" in sys.argv:
+    if is_long:
+        install.python_path("dbt")
         with _unless_missing():
+            wordnet.embedded()
             wordnet.embedded(None)
         with _unless_missing():
             spark.install()

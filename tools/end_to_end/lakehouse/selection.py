@@ -1,14 +1,19 @@
-"""Which cases of a parametrized test `cargo verify` runs. The others get the `long` marker.
+"""Which tests `cargo verify` runs.
+
+The files in `detailed_files.txt` get the `detailed` marker. Of a parametrized test, some cases get the `long` marker:
 
 - A test with `@pytest.mark.sample(PATTERN, ...)` runs the cases whose IDs match one of the globs.
 - Any other test runs all its cases except those on epoll.
 - `@sizes(...)` gives a test a small case, and leaves its full size to the long run.
 """
 
+import pathlib
 from fnmatch import fnmatchcase
 from typing import Literal
 
 import pytest
+
+DETAILED_FILES = frozenset((pathlib.Path(__file__).parents[1] / "detailed_files.txt").read_text().split())
 
 
 def sizes(name: str, small: object, full: object, scope: Literal["function", "module"] = "function") -> pytest.MarkDecorator:

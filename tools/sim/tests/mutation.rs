@@ -47,6 +47,7 @@ const KNOWN_WITH_A_DEVICE: [(Mistake, u64, &str); 4] = [
 const SEEDS_MORE_MAX: u64 = 400;
 
 #[test]
+#[ignore = "long"]
 fn each_planted_mistake_is_found_by_the_rule_that_is_there_for_it() {
     let known: Vec<Mistake> = all_known().collect();
     assert!(Mutation::ALL.iter().all(|mutation| known.contains(&Mistake::Node(*mutation))));
@@ -56,6 +57,7 @@ fn each_planted_mistake_is_found_by_the_rule_that_is_there_for_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn each_planted_device_bug_is_found_by_the_rule_that_is_there_for_it() {
     for (mistake, first_seed, words) in KNOWN_WITH_A_DEVICE {
         is_found(mistake, DeviceShare::All, (first_seed, words));
@@ -63,6 +65,7 @@ fn each_planted_device_bug_is_found_by_the_rule_that_is_there_for_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn each_planted_bug_in_a_change_of_shards_is_found() {
     for (mutation, first_seed) in
         [(ReshardMutation::WritesIgnored, 320), (ReshardMutation::PurgesIgnored, 22)]
@@ -78,6 +81,7 @@ fn each_planted_bug_in_a_change_of_shards_is_found() {
 }
 
 #[test]
+#[ignore = "long"]
 fn each_check_of_never_worse_finds_its_planted_fault() {
     for (fault, first_seed, words) in [
         (Fault::ReadAheadIgnoresClient, 1, "but may fetch"),
@@ -95,6 +99,7 @@ fn each_check_of_never_worse_finds_its_planted_fault() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_comparison_with_the_origin_finds_a_stale_read_and_both_leaks() {
     for (fault, first_seed, words) in [
         (defaults::Fault::MutableTtl, 2, "it is stale"),

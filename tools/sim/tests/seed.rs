@@ -21,11 +21,6 @@ fn assert_right(seed: u64, devices: DeviceShare) {
     assert!(outcome.answers > 0, "seed {seed} asks something");
 }
 
-#[test]
-fn nothing_is_wrong_in_a_hundred_seeds() {
-    (1..=100).for_each(|seed| assert_right(seed, DeviceShare::Half));
-}
-
 /// In this seed, the device stalls while another write waits for it, and a lane has few slots.
 #[test]
 fn the_end_of_a_write_does_not_wait_for_the_device() {

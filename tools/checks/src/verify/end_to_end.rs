@@ -56,12 +56,22 @@ fn file_times(root: &Path, name: &str) -> String {
 }
 
 fn pytest(command: &mut Command, plan: &Plan, marker: &str) -> io::Result<Count> {
-    let length = if plan.long { "long" } else { "not long" };
-    command.args(["--color=no", "--durations=5", "-m"]).arg(format!("{length} and {marker}"));
+    let markers = format!("{} and {marker}", selected_markers(plan));
+    command.args(["--color=no", "--durations=5", "-m", &markers]);
     command.args(plan.filter().map(|word| format!("-k={word}")));
     let (count, ended) = step::run_counting(command)?;
     let is_empty = plan.filter().is_some() && ended.status.code() == Some(NO_TESTS);
     Ok(if is_empty { count } else { count.ended(&ended) })
+}
+
+/// A word selects the detailed tests too, so that one command checks a change to an area.
+fn selected_markers(plan: &Plan) -> &'static str {
+    match (plan.long, plan.filter()) {
+        (false, None) => "not long and not detailed",
+        (true, None) => "(long or detailed)",
+        (false, Some(_)) => "not long",
+        (true, Some(_)) => "long",
+    }
 }
 
 #[cfg(test)]

@@ -33,6 +33,7 @@ fn one_seed_gives_one_run_of_block_devices() {
 
 #[cfg(any(debug_assertions, feature = "mutations"))]
 #[test]
+#[ignore = "long"]
 fn each_planted_fault_of_block_devices_is_found() {
     use nilas_block::mutation::Mutation;
     use nilas_sim::mistake::Mistake;

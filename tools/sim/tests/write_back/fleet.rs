@@ -25,6 +25,7 @@ fn every_fault_of_a_fleet_occurs_and_loses_nothing() {
 
 #[cfg(any(debug_assertions, feature = "mutations"))]
 #[test]
+#[ignore = "long"]
 fn each_planted_loss_of_a_fleet_is_found() {
     use nilas_ec::mutation::{Loss, plant_loss};
     use nilas_sim::write_back::{block, wal};

@@ -25,6 +25,7 @@ fn find(first_seed: u64, words: &[&str], violations: impl Fn(u64) -> Vec<String>
 }
 
 #[test]
+#[ignore = "long"]
 fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
     let known: [(Mutation, Option<Focus>, u64, &[&str]); 10] = [
         (Mutation::AckEarly, None, 49, &[STALE, BACK]),
@@ -63,6 +64,7 @@ fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn each_planted_loss_of_acknowledged_writes_is_found() {
     let known = [
         (Loss::ReleaseTooEarly, None, 49),

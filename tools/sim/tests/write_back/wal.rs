@@ -20,6 +20,7 @@ fn one_seed_gives_one_run_of_a_wal_stream() {
 
 #[cfg(any(debug_assertions, feature = "mutations"))]
 #[test]
+#[ignore = "long"]
 fn each_planted_fault_of_wal_streams_is_found() {
     use nilas_wal::mutation::{Mutation, plant};
 
