@@ -1,5 +1,5 @@
-//! Clears a device: overwrites everything with zeros but its head, its journals and the records that may stay. That
-//! includes free space, which still holds evicted records. No shard may run meanwhile.
+//! Clears a device: overwrites everything with zeros but its head, what its journals have written, and the records
+//! that may stay. That includes free space, which still holds evicted records. No shard may run meanwhile.
 //!
 //! Nothing is moved. A segment that loses a record also loses its summary, so recovery scans it and seals it again.
 
@@ -14,8 +14,8 @@ use nilas_base::GIB;
 use super::error::failed;
 use super::{Content, DeviceProblem, OpenDevice, direct};
 use crate::disk::format::{
-    AreaKind, AreaPlace, HEAD_BYTES, Layout, PAGE_BYTES, ScanStep, ScannedSegment, SegmentPlace,
-    SegmentScan, Summary,
+    AreaKind, AreaPlace, BATCH_PAGES_MAX, Batch, HEAD_BYTES, Layout, LogShape, PAGE_BYTES,
+    RecordHeader, ScanStep, ScannedSegment, SegmentPlace, SegmentScan, Summary, SummaryEntry,
 };
 use crate::io::buffer::Buffer;
 use crate::store::BlockId;
@@ -24,6 +24,7 @@ use crate::store::BlockId;
 const STEP_BYTES: u64 = GIB;
 /// The most that is read or written at once. Every read of a scan fits.
 const WINDOW_BYTES: usize = 2 << 20;
+const WINDOW_PAGES: u32 = (WINDOW_BYTES / PAGE_BYTES) as u32;
 
 /// Clears the next part of a device, and notes that in `layout` and on the device. Call it until the layout
 /// [is cleared](Layout::is_cleared).
@@ -40,11 +41,15 @@ pub fn clear_further(
         (layout.superblock.device_bytes, u64::from(layout.superblock.segment_bytes));
     // The journals of a device that was just formatted are empty, and may lie on former records.
     let journals = (0..layout.shards()).filter(|_| device.content == Content::Kept);
-    let mut fixed: Vec<_> = journals.flat_map(|shard| layout.journal(shard).1).collect();
+    let journals: Vec<_> = journals.map(|shard| layout.journal(shard)).collect();
+    let mut fixed: Vec<_> = journals.iter().flat_map(|(_, extents)| extents.clone()).collect();
     fixed.push(0..HEAD_BYTES);
     let start = layout.cleared_bytes - layout.cleared_bytes % STEP_BYTES;
     let end = device_bytes.min(start.saturating_add(STEP_BYTES));
     let mut eraser = Eraser::new(file);
+    for (place, extents) in journals.iter().filter(|_| start == 0) {
+        eraser.clear_ring(*place, extents).map_err(failed("overwritten"))?;
+    }
     for offset in (start..end).step_by(segment_bytes as usize) {
         let mut kept = eraser.kept_at(layout, offset, may_stay);
         kept.extend_from_slice(&fixed);
@@ -97,8 +102,7 @@ impl<'a> Eraser<'a> {
             Some((layout.places(kind).find(has_it)?, layout.slot_bytes(kind)))
         });
         let Some((area, slot_bytes)) = found else { return Vec::new() };
-        let (mut kept, mut newer) = (Vec::new(), Vec::new());
-        // Of two segments that overlap, the smaller is the newer.
+        let mut kept = Vec::new();
         for power in slot_bytes.ilog2()..=formatted_bytes.ilog2() {
             let segment_bytes = 1_u32 << power;
             let first = ((offset - area.offset) / u64::from(segment_bytes)) as u32;
@@ -106,12 +110,87 @@ impl<'a> Eraser<'a> {
                 let place = SegmentPlace::new(AreaPlace { segment_bytes, ..area }, number);
                 let page = self.read(place.offset(), PAGE_BYTES);
                 if page.is_some_and(|page| place.decode_header(page, formatted_bytes).is_ok()) {
-                    kept.extend(kept_parts(place, &self.scan(place), &newer, may_stay));
-                    newer.push(place.offset()..place.offset() + u64::from(segment_bytes));
+                    kept.extend(self.kept_parts(place, may_stay));
                 }
             }
         }
         kept
+    }
+
+    /// The ranges of the device that stay of a segment.
+    fn kept_parts(
+        &mut self,
+        place: SegmentPlace,
+        may_stay: &dyn Fn(BlockId) -> bool,
+    ) -> Vec<Range<u64>> {
+        let (found, at) = (self.scan(place), |page: u32| offset_of(place, page));
+        let stays = |it: &&SummaryEntry| may_stay(it.block) && self.is_whole(place, &found, it);
+        let records = found.entries.iter().filter(stays);
+        let mut kept: Vec<_> = records.map(|entry| at(entry.page)..at(entry.pages_end())).collect();
+        if kept.is_empty() {
+            return kept;
+        }
+        if found.is_sealed() && kept.len() == found.entries.len() {
+            let end = place.offset() + u64::from(place.area.segment_bytes);
+            kept.push(end - Summary::bytes_of(found.entries.len()) as u64..end);
+        }
+        kept.push(at(0)..at(1));
+        kept
+    }
+
+    /// A record has pages of others if its write was torn, or if a smaller segment has replaced a part of it.
+    fn is_whole(
+        &mut self,
+        place: SegmentPlace,
+        found: &ScannedSegment,
+        entry: &SummaryEntry,
+    ) -> bool {
+        let bytes =
+            self.read(offset_of(place, entry.page), entry.header_pages as usize * PAGE_BYTES);
+        let decode = |(bytes, life)| RecordHeader::decode(bytes, life, entry.page).ok();
+        let Some(record) = bytes.zip(found.header.ok()).and_then(decode) else { return false };
+        let data = entry.page + entry.header_pages..entry.pages_end();
+        data.clone().step_by(WINDOW_PAGES as usize).all(|page| {
+            let pages = WINDOW_PAGES.min(data.end - page) as usize;
+            let bytes = self.read(offset_of(place, page), pages * PAGE_BYTES);
+            bytes.is_some_and(|it| record.pages_are_right(page - data.start, it.chunks(PAGE_BYTES)))
+        })
+    }
+
+    /// Overwrites the pages of a journal's ring that are in no batch. A journal may lie on the records of an earlier format.
+    fn clear_ring(&mut self, place: AreaPlace, extents: &[Range<u64>]) -> io::Result<()> {
+        let shape = LogShape::new(place.length);
+        let mut page = shape.ring_start();
+        while page < shape.ring_end() {
+            let (first, end) = (page, shape.ring_end().min(page + WINDOW_PAGES));
+            let mut bytes = Vec::with_capacity(WINDOW_BYTES);
+            for range in ranges_of(extents, first..end) {
+                // Pages that cannot be read may hold tombstones, so they must not be overwritten.
+                bytes.extend_from_slice(
+                    self.try_read(range.start, (range.end - range.start) as usize)?,
+                );
+            }
+            // A batch that starts later might end outside the window.
+            let starts_end =
+                if end < shape.ring_end() { end - BATCH_PAGES_MAX as u32 } else { end };
+            let mut unused = page;
+            while page < starts_end {
+                let rest = &bytes[(page - first) as usize * PAGE_BYTES..];
+                // The first page of a damaged batch shows that the journal has been in use.
+                if Batch::is_begun(rest, place.device) {
+                    self.zero_pages(extents, unused..page)?;
+                    let batch = Batch::decode(rest, place.device, place.number, page);
+                    unused = page + batch.map_or(1, |it| it.pages);
+                }
+                page = unused.max(page + 1);
+            }
+            self.zero_pages(extents, unused..page)?;
+        }
+        Ok(())
+    }
+
+    fn zero_pages(&mut self, extents: &[Range<u64>], pages: Range<u32>) -> io::Result<()> {
+        ranges_of(extents, pages).into_iter().try_for_each(|it| self.zero(it.start, it.end))
     }
 
     fn scan(&mut self, place: SegmentPlace) -> ScannedSegment {
@@ -154,33 +233,34 @@ impl<'a> Eraser<'a> {
 
     /// A failure is no error: what cannot be read is overwritten.
     fn read(&mut self, offset: u64, bytes: usize) -> Option<&[u8]> {
+        self.try_read(offset, bytes).ok()
+    }
+
+    fn try_read(&mut self, offset: u64, bytes: usize) -> io::Result<&[u8]> {
         self.window.clear();
-        self.file.read_exact_at(&mut self.window.unfilled_mut()[..bytes], offset).ok()?;
+        self.file.read_exact_at(&mut self.window.unfilled_mut()[..bytes], offset)?;
         self.window.advance(bytes);
-        Some(self.window.filled())
+        Ok(self.window.filled())
     }
 }
 
-/// The ranges of the device that stay of a segment, parts of which the `newer` ones may have replaced.
-fn kept_parts(
-    place: SegmentPlace,
-    found: &ScannedSegment,
-    newer: &[Range<u64>],
-    may_stay: &dyn Fn(BlockId) -> bool,
-) -> Vec<Range<u64>> {
-    let at = |page: u32| place.offset() + u64::from(page) * PAGE_BYTES as u64;
-    let records = found.entries.iter().filter(|entry| may_stay(entry.block));
-    let mut kept: Vec<_> = records.map(|entry| at(entry.page)..at(entry.pages_end())).collect();
-    kept.retain(|record| newer.iter().all(|it| it.end <= record.start || record.end <= it.start));
-    if kept.is_empty() {
-        return kept;
+fn offset_of(place: SegmentPlace, page: u32) -> u64 {
+    place.offset() + u64::from(page) * PAGE_BYTES as u64
+}
+
+/// The ranges of the device that hold these pages of a journal.
+fn ranges_of(extents: &[Range<u64>], pages: Range<u32>) -> Vec<Range<u64>> {
+    let [mut skip, mut missing] =
+        [pages.start, pages.end - pages.start].map(|it| u64::from(it) * PAGE_BYTES as u64);
+    let mut ranges = Vec::new();
+    for extent in extents {
+        let start = extent.end.min(extent.start + skip);
+        let end = extent.end.min(start + missing);
+        skip -= start - extent.start;
+        missing -= end - start;
+        ranges.extend((start < end).then_some(start..end));
     }
-    if found.is_sealed() && kept.len() == found.entries.len() {
-        let end = place.offset() + u64::from(place.area.segment_bytes);
-        kept.push(end - Summary::bytes_of(found.entries.len()) as u64..end);
-    }
-    kept.push(at(0)..at(1));
-    kept
+    ranges
 }
 
 #[cfg(test)]
@@ -190,7 +270,7 @@ mod tests {
     use super::*;
     use crate::disk::device::Access;
     use crate::disk::format::{
-        DeviceId, Generation, PageSeed, RecordHeader, SegmentHeader, SummaryEntry, Superblock,
+        BatchHeader, DeviceId, Entries, Generation, PageSeed, SegmentHeader, Superblock,
     };
 
     const LEFTOVER: u8 = 0xaa;
@@ -214,10 +294,23 @@ mod tests {
         file.write_all_at(&summary, offset).unwrap();
     }
 
+    /// Writes a batch of three pages into a journal, and returns it.
+    fn write_batch(file: &File, journal: AreaPlace, page: u32) -> Vec<u8> {
+        let mut entries = Entries::default();
+        assert!(entries.push(&[9; 2 * PAGE_BYTES], 3));
+        let (device, area, generation) = (journal.device, journal.number, Generation(1));
+        let header =
+            BatchHeader { device, area, owner: [2; 16], page, number: 1, generation, previous: 0 };
+        let (bytes, _) = header.encode(&entries);
+        file.write_all_at(&bytes, journal.offset + u64::from(page) * PAGE_BYTES as u64).unwrap();
+        bytes
+    }
+
     #[test]
-    fn only_the_journals_and_the_whole_records_that_may_stay_are_left() {
+    fn only_the_batches_and_the_whole_records_that_may_stay_are_left() {
         let kinds = [AreaKind::Data, AreaKind::Metadata, AreaKind::Mappings];
-        let areas = kinds.map(|kind| (kind, 0, 2 * MIB));
+        let areas =
+            kinds.map(|kind| (kind, 0, if kind == AreaKind::Mappings { 4 * MIB } else { 2 * MIB }));
         let superblock = Superblock::lay_out(DeviceId([1; 16]), 1 << 20, 1 << 14, &areas);
         let mut layout = Layout::from(superblock.clone()).divided(1);
         let large = superblock.place(AreaKind::Data, 0).unwrap();
@@ -231,7 +324,17 @@ mod tests {
         // Odd versions may stay, but the small segment has replaced the end of 5.
         write_segment(&file, places[0], &[(1, 2), (4, 1), (30, 5), (70, 3)]);
         write_segment(&file, places[1], &[(1, 7)]);
-        write_segment(&file, places[2], &[(1, 4)]);
+        write_segment(&file, places[2], &[(1, 4), (4, 9)]);
+        // The last page of 9 was never written, nor was that of the second batch.
+        file.write_all_at(&[LEFTOVER; PAGE_BYTES], offset_of(places[2], 6)).unwrap();
+        let journal = layout.journal(0).0;
+        let mut expected = vec![0; journal.length as usize];
+        for page in [2, 5, 480, 483, 512, 1019] {
+            let kept_bytes = if page == 5 { PAGE_BYTES } else { 3 * PAGE_BYTES };
+            let batch = write_batch(&file, journal, page as u32);
+            expected[page * PAGE_BYTES..][..kept_bytes].copy_from_slice(&batch[..kept_bytes]);
+        }
+        file.write_all_at(&[LEFTOVER; PAGE_BYTES], journal.offset + 7 * PAGE_BYTES as u64).unwrap();
         let device = OpenDevice {
             path: "/nowhere".into(),
             file: file.try_clone().unwrap().into(),
@@ -248,7 +351,8 @@ mod tests {
         file.read_exact_at(&mut bytes, 0).unwrap();
         assert!(layout.is_cleared() && Layout::decode(&bytes).unwrap() == layout);
         let (stores, journal) = bytes[HEAD_BYTES as usize..].split_at(4 << 20);
-        assert!(journal.iter().all(|byte| *byte == LEFTOVER));
+        let ring = 2 * PAGE_BYTES..journal.len() - 2 * PAGE_BYTES;
+        assert!(journal[ring.clone()] == expected[ring]);
         let ends = stores.chunks(PAGE_BYTES).filter(|page| page[0] == page[PAGE_BYTES - 1]);
         let data: Vec<u8> = ends.map(|page| page[0]).filter(|byte| *byte != 0).collect();
         assert_eq!(data, [1, 1, 7, 7, 3, 3]);
