@@ -1,6 +1,5 @@
 """Every kind of system object with every kind of credential, against the table in SECURITY.md."""
 
-import base64
 import contextlib
 import socket
 
@@ -132,18 +131,6 @@ def test_a_wider_listing_has_every_other_object_on_pages_of_any_size(lake, name,
         assert [key for key in listed if key and not key.endswith(".new")] == ORDINARY_OBJECTS
     folders = pages.paginate(Bucket="lake", Prefix="nilas/", Delimiter="/").search("CommonPrefixes[].Prefix")
     assert list(folders) == ["nilas/tables/"]
-
-
-@pytest.mark.parametrize("operation", ["list_objects", "list_objects_v2"])
-def test_the_marker_of_a_page_names_no_system_object(lake, operation):
-    for size in (1, 2, 3, 5):
-        *pages, _ = client(lake, "reader").get_paginator(operation).paginate(Bucket="lake", PaginationConfig={"PageSize": size})
-        assert pages
-        for page in pages:
-            last = page["Contents"][-1]["Key"]
-            # A directory's token is a key in Base64.
-            token = base64.urlsafe_b64decode(page.get("NextContinuationToken", "") + "==").decode()
-            assert (token or page.get("NextMarker", last)) == last
 
 
 @pytest.mark.parametrize("operation", ["list_objects", "list_objects_v2"])

@@ -10,6 +10,7 @@ mod forward;
 mod list_filter;
 mod location;
 mod object_list;
+mod object_pages;
 mod pass;
 mod settle;
 mod touched;

@@ -5,7 +5,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use nilas_net::hop::{connection_names, is_body_framing, is_client_auth, is_hop_by_hop};
 use nilas_origin::{OriginRequest, RequestBody};
 
-use super::list_filter;
+use super::{list_filter, object_pages};
 use crate::s3::request::Request;
 
 /// The only headers that the node signs and forwards for an anonymous reader of a public bucket.
@@ -30,16 +30,23 @@ pub(super) fn origin_request(request: &Request<'_>, body: RequestBody) -> Origin
         false => nilas_net::query::without_presign(request.head.query_raw(), &mut query),
     }
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("a request line is UTF-8");
+    // Some origins treat `;` as `&`, and would find parameters that the node has not authorised.
+    let mut query_raw = if keeps_proof { text(query) } else { text(query).replace(';', "%3B") };
+    let mut headers = end_to_end_headers(request, keeps_proof);
+    if !keeps_proof && list_filter::hides_objects(request) {
+        query_raw = object_pages::with_real_start(request, &query_raw).unwrap_or(query_raw);
+        // The node cannot filter a compressed listing.
+        headers.remove(http::header::ACCEPT_ENCODING);
+    }
     OriginRequest {
         method: http::Method::from_bytes(request.head.method().name().as_bytes())
             .expect("the head's parser takes tokens only"),
         bucket: request.target.bucket.unwrap_or_default().to_owned(),
         key: request.target.key.map(str::to_owned),
         path_raw: text(path),
-        // Some origins treat `;` as `&`, and would find parameters that the node has not authorised.
-        query_raw: if keeps_proof { text(query) } else { text(query).replace(';', "%3B") },
+        query_raw,
         signer: request.sender.grant.signer.clone(),
-        headers: end_to_end_headers(request, keeps_proof),
+        headers,
         body,
     }
 }
@@ -66,10 +73,6 @@ fn end_to_end_headers(request: &Request<'_>, keeps_proof: bool) -> HeaderMap {
         {
             headers.append(name, value);
         }
-    }
-    // The node cannot filter a compressed listing.
-    if !keeps_proof && list_filter::hides_objects(request) {
-        headers.remove(http::header::ACCEPT_ENCODING);
     }
     headers
 }

@@ -1,18 +1,17 @@
 //! Reads a list of buckets or objects into memory if the client may not see all of it, and responds with the rest.
-//! `bucket_list` and `object_list` edit the documents. A page that ends with hidden objects is replaced by another.
+//! `bucket_list` and `object_pages` make the documents.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 use http::HeaderMap;
 use nilas_net::operation::Operation;
-use nilas_net::{percent, query};
 use nilas_origin::{
     AnswerBody, OriginAnswer, OriginError, OriginRequest, OriginResult, RequestBody,
 };
 use nilas_service::access::lists;
 
-use super::object_list::{self, End};
+use super::object_pages::Pager;
 use super::{LISTING_BYTES, bucket_list, forward};
 use crate::s3::buffers::{self, Reserved};
 use crate::s3::request::Request;
@@ -25,17 +24,6 @@ const LIST_BYTES_MAX: usize = 4 << 20;
 const STEP_BYTES: usize = 256 << 10;
 /// The original list and the filtered one are in memory together.
 const COPIES: u64 = 2;
-/// How often one request may replace its page.
-const REPLACEMENTS_MAX: usize = 16;
-/// The parameters that say where a listing starts.
-const POSITIONS: [&str; 6] = [
-    "continuation-token",
-    "start-after",
-    "marker",
-    "key-marker",
-    "version-id-marker",
-    "upload-id-marker",
-];
 
 /// The memory of a request, which grows with its list.
 pub(super) struct ListRoom {
@@ -95,117 +83,36 @@ pub(super) async fn shorten(
     if !hides_buckets && !hides_objects(request) {
         return Ok(answer);
     }
-    let (headers, list) = match receive(shard, (request, Window::default()), answer, room).await? {
+    let asked = || forward::origin_request(request, RequestBody::Empty);
+    let (mut headers, list) = match receive(shard, asked, answer, room).await? {
         Received::Page(headers, list) => (headers, list),
         Received::Other(answer) => return Ok(answer),
     };
     let is_shown =
         |bucket: &str| scope.covers_bucket(bucket) && shard.settings.allows_bucket(bucket);
-    let (mut headers, shown) = match request.target.bucket {
-        Some(bucket) => {
-            Box::pin(shown_objects(shard, request, bucket, (headers, list), room)).await?
-        }
-        None => (headers, bucket_list::without(&list, is_shown).ok_or_else(unparsed)?),
+    let shown = match request.target.bucket {
+        Some(_) => Box::pin(Pager { shard, request, room }.complete(list)).await?,
+        None => bucket_list::without(&list, is_shown).ok_or_else(unparsed)?,
     };
     headers.insert(http::header::CONTENT_LENGTH, shown.len().into());
     let length = Some(shown.len() as u64);
     Ok(OriginAnswer { status: 200, headers, body: AnswerBody::whole(Bytes::from(shown)), length })
 }
 
-/// Filters a page of objects. If that ends with hidden entries, its marker would name one, so it is replaced by a shorter
-/// page, or by a later one if nothing is left. The marker is then still the origin's own, and works on every node.
-///
-/// Arrow and Trino list a single key to learn whether a folder exists, and would take an empty page for its absence.
-async fn shown_objects(
-    shard: &Rc<Shard>,
-    request: &Request<'_>,
-    bucket: &str,
-    (mut headers, list): (HeaderMap, Vec<u8>),
-    room: &mut ListRoom,
-) -> Result<(HeaderMap, Vec<u8>), OriginError> {
-    let is_hidden = |key: &str| request.sender.grant.protected.contain(bucket, key);
-    let mut page = object_list::without(&list, None, is_hidden).ok_or_else(unparsed)?;
-    drop(list);
-    if request.sender.grant.signer.keeps_proof() {
-        return Ok((headers, page.shown));
-    }
-    let mut after: Option<String> = None;
-    for _ in 0..REPLACEMENTS_MAX {
-        let entries_max = match &page.end {
-            End::Shown => break,
-            End::HiddenAfter(entries) => Some(*entries),
-            End::OnlyHidden(key) => {
-                after = Some(key.clone());
-                None
-            }
-        };
-        let window = Window { after: after.as_deref(), entries_max };
-        let answer = shard.origin.ask(page_request(request, window)).await?;
-        let (next_headers, list) = match receive(shard, (request, window), answer, room).await? {
-            Received::Page(headers, list) => (headers, list),
-            Received::Other(answer) if answer.status >= 500 && answer.status != 501 => {
-                return Err(OriginError::broken(format!("it responded with {}", answer.status)));
-            }
-            Received::Other(_) => break,
-        };
-        let next = object_list::without(&list, window.after, is_hidden).ok_or_else(unparsed)?;
-        // Not every origin can start a listing after a key, or keeps its order. The earlier page still leads to the next.
-        if !next.follows || (entries_max.is_some() && next.end != End::Shown) {
-            break;
-        }
-        (headers, page) = (next_headers, next);
-    }
-    Ok((headers, page.shown))
-}
-
-/// How a request for a page differs from the client's.
-#[derive(Clone, Copy, Default)]
-struct Window<'a> {
-    after: Option<&'a str>,
-    entries_max: Option<usize>,
-}
-
-fn page_request(request: &Request<'_>, window: Window<'_>) -> OriginRequest {
-    let mut page = forward::origin_request(request, RequestBody::Empty);
-    let (start, limit) = match request.classified.operation {
-        Operation::ListObjectsV2 => ("start-after", "max-keys"),
-        Operation::ListObjects => ("marker", "max-keys"),
-        Operation::ListMultipartUploads => ("key-marker", "max-uploads"),
-        _ => ("key-marker", "max-keys"),
-    };
-    if let Some(key) = window.after {
-        page.query_raw = with_parameter(&page.query_raw, &POSITIONS, start, key);
-    }
-    if let Some(entries) = window.entries_max {
-        page.query_raw = with_parameter(&page.query_raw, &[limit], limit, &entries.to_string());
-    }
-    page
-}
-
-/// The query with one parameter in place of those in `replaced`.
-fn with_parameter(query_raw: &str, replaced: &[&str], name: &str, value: &str) -> String {
-    let mut added = format!("{name}=").into_bytes();
-    percent::encode_query(value.as_bytes(), &mut added);
-    let added = String::from_utf8(added).expect("an encoded query is ASCII");
-    let is_replaced = |pair: &str| replaced.iter().any(|name| query::find(pair, name).is_some());
-    let others = query_raw.split('&').filter(|pair| !pair.is_empty() && !is_replaced(pair));
-    others.chain([added.as_str()]).collect::<Vec<_>>().join("&")
-}
-
-fn unparsed() -> OriginError {
+pub(super) fn unparsed() -> OriginError {
     OriginError::broken("its list cannot be parsed")
 }
 
-enum Received {
+pub(super) enum Received {
     Page(HeaderMap, Vec<u8>),
     /// A response with another status than 200.
     Other(OriginAnswer),
 }
 
-/// Reads the response to a [`page_request`].
-async fn receive(
+/// Reads the response to the request that `asked` makes.
+pub(super) async fn receive(
     shard: &Rc<Shard>,
-    (request, window): (&Request<'_>, Window<'_>),
+    asked: impl Fn() -> OriginRequest,
     mut answer: OriginAnswer,
     room: &mut ListRoom,
 ) -> Result<Received, OriginError> {
@@ -217,7 +124,7 @@ async fn receive(
         // The response is dropped before the wait, because the holders of the memory may need its place at the
         // origin. The second response always fits.
         room.wait_for_longest(shard).await?;
-        answer = Box::pin(shard.origin.ask(page_request(request, window))).await?;
+        answer = Box::pin(shard.origin.ask(asked())).await?;
     }
     Ok(Received::Other(answer))
 }

@@ -1,5 +1,5 @@
-//! Removes hidden keys from a listing of objects, versions or uploads. The page keeps its markers, so the client goes on
-//! after it even if it has become empty. A listing that cannot be parsed is not forwarded.
+//! A page of a listing of objects, versions or uploads, without its hidden entries. Pages can be joined, and the document
+//! has the same form whether they were or not. A listing that cannot be parsed is not forwarded.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -14,6 +14,23 @@ const ENTRIES: [&[u8]; 5] =
     [b"Contents", b"CommonPrefixes", b"Version", b"DeleteMarker", b"Upload"];
 /// The children that repeat where the request has asked the listing to start.
 const STARTS: [&[u8]; 3] = [b"StartAfter", b"Marker", b"KeyMarker"];
+const TOKEN: Marker = Marker { element: "NextContinuationToken", parameter: "continuation-token" };
+const KEY: Marker = Marker { element: "NextMarker", parameter: "marker" };
+const VERSIONED_KEY: Marker = Marker { element: "NextKeyMarker", parameter: "key-marker" };
+const MARKERS: [Marker; 5] = [
+    TOKEN,
+    KEY,
+    VERSIONED_KEY,
+    Marker { element: "NextVersionIdMarker", parameter: "version-id-marker" },
+    Marker { element: "NextUploadIdMarker", parameter: "upload-id-marker" },
+];
+
+/// A child that says where the next page starts, and the parameter that takes its text.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Marker {
+    element: &'static str,
+    parameter: &'static str,
+}
 
 struct Element<'a> {
     name: Vec<u8>,
@@ -25,105 +42,165 @@ struct Element<'a> {
 }
 
 /// A page of a listing, as the client may see it.
+#[derive(Default)]
 pub(super) struct Page {
-    pub shown: Vec<u8>,
+    /// The start of the document, with the fields that do not depend on the entries.
+    head: Vec<u8>,
+    objects: Vec<u8>,
+    common_prefixes: Vec<u8>,
+    /// The end tag of the root.
+    tail: Vec<u8>,
+    has_count: bool,
+    /// How many entries the client may see.
+    pub shown: usize,
     pub end: End,
+}
+
+/// What the origin's last response says about its end.
+#[derive(Default)]
+pub(super) struct End {
+    pub is_truncated: bool,
+    /// Each with its content. The last page has none.
+    markers: Vec<(Marker, Vec<u8>)>,
+    is_encoded: bool,
+    /// How many of the response's entries are hidden.
+    pub hidden: usize,
+    /// If all are: the key after which the listing goes on without the rest of their folder.
+    pub skip_to: Option<String>,
     /// Whether the origin has heeded a request to list only what follows a key.
     pub follows: bool,
 }
 
-/// How a page ends. The marker for the next page names its last entry.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum End {
-    /// It is the last page, or its last entry is shown.
-    Shown,
-    /// Only hidden entries follow this many others.
-    HiddenAfter(usize),
-    /// All entries are hidden. After this key, the listing goes on without the rest of their folder.
-    OnlyHidden(String),
-}
-
-struct Entry<'a> {
-    /// One of [`ENTRIES`].
-    kind: &'a [u8],
-    /// Decoded.
-    name: String,
-    is_hidden: bool,
-}
-
-/// Copies the listing, without the entries whose names pass `is_hidden`. `after` is the key after which it should start.
-pub(super) fn without(
-    list: &[u8],
-    after: Option<&str>,
-    is_hidden: impl Fn(&str) -> bool,
-) -> Option<Page> {
-    let root = elements(list)?.into_iter().next()?;
-    let children = elements(root.content)?;
-    let field = |name: &[u8]| children.iter().find(|child| child.name == name);
-    let is_encoded = field(b"EncodingType").is_some_and(|it| it.content.trim_ascii() == b"url");
-    // The replacement for each range of the root's content that changes.
-    let mut edits: Vec<(Range<usize>, Vec<u8>)> = Vec::new();
-    let (mut entries, mut hidden_last_key) = (Vec::new(), None);
-    for entry in children.iter().filter(|child| ENTRIES.contains(&child.name.as_slice())) {
-        let key = key_of(entry)?;
-        let name = text(key);
-        // The name may be URL-encoded, even if the page does not say so.
-        let decoded = query::decode(&name).ok().map(Cow::into_owned);
-        hidden_last_key =
-            (is_hidden(&name) || decoded.as_deref().is_some_and(&is_hidden)).then_some(key);
-        if hidden_last_key.is_some() {
-            edits.push((entry.outer.clone(), Vec::new()));
+impl Page {
+    /// Leaves out the entries whose names pass `is_hidden`. `after` is the key after which the page should start.
+    pub(super) fn parse(
+        list: &[u8],
+        after: Option<&str>,
+        is_hidden: impl Fn(&str) -> bool,
+    ) -> Option<Page> {
+        let root = elements(list)?.into_iter().next().filter(|it| !it.content.is_empty())?;
+        let children = elements(root.content)?;
+        let field = |name: &[u8]| {
+            let found = children.iter().find(|child| child.name == name);
+            found.map(|it| it.content).filter(|it| !it.is_empty())
+        };
+        let is = |name: &[u8], value: &[u8]| field(name).is_some_and(|it| it.trim_ascii() == value);
+        let has_start = STARTS.iter().any(|name| field(name).is_some());
+        let mut page = Page {
+            head: list[..root.inner.start].to_vec(),
+            tail: list[root.inner.end..root.outer.end].to_vec(),
+            has_count: field(b"KeyCount").is_some(),
+            ..Page::default()
+        };
+        page.end.is_truncated = is(b"IsTruncated", b"true");
+        page.end.is_encoded = is(b"EncodingType", b"url");
+        page.end.follows = true;
+        let (mut last_key, mut last_hidden) = (None, None);
+        for child in &children {
+            let (kind, xml) = (child.name.as_slice(), &root.content[child.outer.clone()]);
+            if !ENTRIES.contains(&kind) {
+                if !kind.starts_with(b"Next") && kind != b"IsTruncated" && kind != b"KeyCount" {
+                    page.head.extend_from_slice(xml);
+                }
+                continue;
+            }
+            let written = text(*last_key.insert(key_of(child)?));
+            // The name may be URL-encoded, even if the page does not say so.
+            let hides =
+                is_hidden(&written) || query::decode(&written).is_ok_and(|it| is_hidden(&it));
+            let name = page.end.decoded(written);
+            page.end.follows &= after.is_none_or(|key| is_after(&name, key, has_start));
+            if hides {
+                page.end.hidden += 1;
+                last_hidden = Some(name);
+                continue;
+            }
+            page.shown += 1;
+            let is_prefix = kind == b"CommonPrefixes";
+            let entries = if is_prefix { &mut page.common_prefixes } else { &mut page.objects };
+            entries.extend_from_slice(xml);
         }
-        let name = decoded.filter(|_| is_encoded).unwrap_or(name);
-        entries.push(Entry { kind: &entry.name, name, is_hidden: hidden_last_key.is_some() });
+        page.end.skip_to =
+            last_hidden.filter(|_| page.shown == 0).map(|name| end_of_folder(&name, is_hidden));
+        if page.end.is_truncated {
+            let given = MARKERS.iter().filter_map(|it| Some((*it, field(it.element.as_bytes())?)));
+            page.end.markers = given.map(|(marker, xml)| (marker, xml.to_vec())).collect();
+            // Without a marker, ListObjects goes on after the last key.
+            if page.end.markers.is_empty() {
+                page.end.markers.extend(last_key.map(|key| (KEY, key.to_vec())));
+            }
+        }
+        Some(page)
     }
-    if let Some(count) = field(b"KeyCount") {
-        let left = text(count.content).trim().parse::<usize>().ok()?.saturating_sub(edits.len());
-        edits.push((count.inner.clone(), left.to_string().into_bytes()));
+
+    /// Adds the entries of the following page, and ends as that does.
+    pub(super) fn append(&mut self, next: Page) {
+        self.objects.extend(next.objects);
+        self.common_prefixes.extend(next.common_prefixes);
+        self.shown += next.shown;
+        self.end = next.end;
     }
-    // Without a marker, a client of ListObjects goes on after the last key that it sees.
-    let is_truncated = field(b"IsTruncated").is_some_and(|it| it.content.trim_ascii() == b"true");
-    let has_marker =
-        children.iter().any(|it| it.name.starts_with(b"Next") && !it.content.is_empty());
-    if let Some(key) = hidden_last_key.filter(|_| is_truncated && !has_marker) {
-        let end = root.content.len();
-        let place = field(b"NextMarker").map_or(end..end, |empty| empty.outer.clone());
-        edits.push((place, [&b"<NextMarker>"[..], key, &b"</NextMarker>"[..]].concat()));
+
+    pub(super) fn into_document(self) -> Vec<u8> {
+        let mut xml = self.head;
+        let mut put = |name: &str, content: &[u8]| {
+            xml.extend_from_slice(format!("<{name}>").as_bytes());
+            xml.extend_from_slice(content);
+            xml.extend_from_slice(format!("</{name}>").as_bytes());
+        };
+        if self.has_count {
+            put("KeyCount", self.shown.to_string().as_bytes());
+        }
+        put("IsTruncated", self.end.is_truncated.to_string().as_bytes());
+        for (marker, content) in &self.end.markers {
+            put(marker.element, content);
+        }
+        xml.extend([self.objects, self.common_prefixes, self.tail].into_iter().flatten());
+        xml
     }
-    edits.sort_by_key(|(range, _)| range.start);
-    let (mut shown, mut copied) = (Vec::with_capacity(list.len()), 0);
-    for (range, replacement) in edits {
-        shown.extend_from_slice(&list[copied..root.inner.start + range.start]);
-        shown.extend_from_slice(&replacement);
-        copied = root.inner.start + range.end;
+}
+
+impl End {
+    /// The parameters of a request for the next page.
+    pub(super) fn position(&self) -> Vec<(&'static str, String)> {
+        let parameter = |(marker, content): &(Marker, Vec<u8>)| {
+            let is_name = [KEY, VERSIONED_KEY].contains(marker);
+            (marker.parameter, if is_name { self.decoded(text(content)) } else { text(content) })
+        };
+        self.markers.iter().map(parameter).collect()
     }
-    shown.extend_from_slice(&list[copied..]);
-    let has_start = STARTS.iter().any(|name| field(name).is_some_and(|it| !it.content.is_empty()));
-    let follows =
-        after.is_none_or(|key| entries.iter().all(|it| is_after(&it.name, key, has_start)));
-    let end = if is_truncated { end_of(entries, is_hidden) } else { End::Shown };
-    Some(Page { shown, end, follows })
+
+    /// Whether the listing goes on with a continuation token, instead of the name of the last entry.
+    pub(super) fn has_token(&self) -> bool {
+        self.markers.iter().any(|(marker, _)| *marker == TOKEN)
+    }
+
+    /// `token` must need no escaping.
+    pub(super) fn replace_token(&mut self, token: String) {
+        self.markers = vec![(TOKEN, token.into_bytes())];
+    }
+
+    fn decoded(&self, name: String) -> String {
+        let decoded = query::decode(&name).ok().filter(|_| self.is_encoded).map(Cow::into_owned);
+        decoded.unwrap_or(name)
+    }
+}
+
+/// Whether a parameter says where a listing starts.
+pub(super) fn is_position(pair: &query::Pair<'_>) -> bool {
+    pair.is("start-after") || MARKERS.iter().any(|marker| pair.is(marker.parameter))
+}
+
+/// The last key of the outermost hidden folder of a hidden name. A name that is in none is its own end.
+pub(super) fn end_of_folder(name: &str, is_hidden: impl Fn(&str) -> bool) -> String {
+    let mut folders = name.match_indices('/').map(|(slash, _)| &name[..=slash]);
+    let folder = folders.find(|it| is_hidden(it));
+    folder.map_or_else(|| name.to_owned(), |folder| format!("{folder}{}", char::MAX))
 }
 
 /// SeaweedFS lists folder by folder, so `a/b` before `a-b`. That order is believed only if the page states its start.
 fn is_after(name: &str, key: &str, has_start: bool) -> bool {
     name > key || (has_start && name.split('/').gt(key.split('/')))
-}
-
-fn end_of(mut entries: Vec<Entry<'_>>, is_hidden: impl Fn(&str) -> bool) -> End {
-    // A document has the origin's order only among entries of one kind.
-    if entries.windows(2).any(|pair| pair[0].kind != pair[1].kind) {
-        entries.sort_by(|left, right| left.name.cmp(&right.name));
-    }
-    let Some(last) = entries.last().filter(|it| it.is_hidden).map(|it| &it.name) else {
-        return End::Shown;
-    };
-    if let Some(last_shown) = entries.iter().rposition(|it| !it.is_hidden) {
-        return End::HiddenAfter(last_shown + 1);
-    }
-    let mut folders = last.match_indices('/').map(|(slash, _)| &last[..=slash]);
-    let folder = folders.find(|it| is_hidden(it));
-    End::OnlyHidden(folder.map_or_else(|| last.clone(), |folder| format!("{folder}{}", char::MAX)))
 }
 
 fn key_of<'a>(entry: &Element<'a>) -> Option<&'a [u8]> {
@@ -170,66 +247,75 @@ mod tests {
 
     use super::*;
 
+    const MORE: &str = "<IsTruncated>true</IsTruncated>";
+    const LAST: &str = "<IsTruncated>false</IsTruncated>";
+
     fn shown(content: &str) -> Option<String> {
         let list = format!("<?xml version=\"1.0\"?>\n<R xmlns=\"x\">{content}</R>");
-        let page = without(list.as_bytes(), None, |key| key.starts_with("s&/"))?;
-        let shown = String::from_utf8(page.shown).ok()?;
+        let page = Page::parse(list.as_bytes(), None, |key| key.starts_with("s&/"))?;
+        let shown = String::from_utf8(page.into_document()).ok()?;
         Some(shown.split_once("\"x\">")?.1.strip_suffix("</R>")?.to_owned())
     }
 
     #[test]
     fn hidden_entries_are_removed_and_not_counted() {
-        let open = "<Prefix/><Contents><Owner><ID>o</ID></Owner><Key>a</Key></Contents>";
+        let open = "<Contents><Owner><ID>o</ID></Owner><Key>a</Key></Contents>";
         for hidden in [
             "<Contents><Size>1</Size><Key>s&amp;/a</Key></Contents>",
             "<Contents><Key>s%26%2Fa</Key></Contents>",
             "<CommonPrefixes><Prefix>s&#38;/</Prefix></CommonPrefixes>",
             "<Version><Key><![CDATA[s&/a]]></Key></Version>",
             "<DeleteMarker><Key>s&amp;/a</Key></DeleteMarker>",
-            "<Upload><Key>s&amp;/a</Key></Upload>",
+            "<Upload><Key>s&amp;/a</Key></Upload><NextKeyMarker>s&amp;/a</NextKeyMarker>",
         ] {
-            let list = format!("{hidden}<KeyCount>3</KeyCount>{open}{hidden}");
-            assert_eq!(shown(&list), Some(format!("<KeyCount>1</KeyCount>{open}")), "{hidden}");
+            let list = format!("{hidden}<KeyCount>3</KeyCount><Prefix/>{open}{hidden}");
+            let expected = format!("<Prefix/><KeyCount>1</KeyCount>{LAST}{open}");
+            assert_eq!(shown(&list), Some(expected), "{hidden}");
         }
-    }
-
-    #[test]
-    fn a_page_that_loses_its_last_key_still_leads_to_the_next() {
-        let (more, last) =
-            ("<IsTruncated>true</IsTruncated>", "<Contents><Key>s%26/z</Key></Contents>");
-        let expected = Some(format!("{more}<NextMarker>s%26/z</NextMarker>"));
-        assert_eq!(shown(&format!("{more}{last}")), expected);
-        assert_eq!(shown(&format!("{more}<NextMarker/>{last}")), expected);
-        let token = format!("{more}<NextContinuationToken>t</NextContinuationToken>");
-        assert_eq!(shown(&format!("{token}{last}")), Some(token));
     }
 
     fn page(head: &str, keys: &[&str], after: Option<&str>) -> Page {
         let entries = keys.iter().map(|key| format!("<Contents><Key>{key}</Key></Contents>"));
         let list = format!("<R>{head}{}</R>", entries.collect::<Vec<_>>().concat());
-        without(list.as_bytes(), after, |key| key.starts_with("a/s") && key != "a/sun").unwrap()
+        Page::parse(list.as_bytes(), after, |key| key.starts_with("a/s") && key != "a/sun").unwrap()
     }
 
     #[test]
-    fn a_page_that_ends_with_hidden_entries_says_what_to_request_instead() {
-        let end = |head: &str, keys: &[&str]| page(head, keys, None).end;
-        let only_hidden = |key: &str| End::OnlyHidden(key.to_owned());
-        let more = "<IsTruncated>true</IsTruncated>";
-        let encoded = format!("{more}<EncodingType>url</EncodingType>");
-        let folder = format!("{more}<CommonPrefixes><Prefix>a/s/</Prefix></CommonPrefixes>");
-        assert_eq!(end(more, &["a/s/b/c"]), only_hidden("a/s/\u{10ffff}"));
-        assert_eq!(end(&encoded, &["a/s+%26/b"]), only_hidden("a/s &/\u{10ffff}"));
-        assert_eq!(end(more, &["a/s.json"]), only_hidden("a/s.json"));
-        assert_eq!(end(more, &["a/s/b", "a/sun", "a/sz/c"]), End::HiddenAfter(2));
-        assert_eq!(end(&folder, &["a/a"]), End::HiddenAfter(1));
-        for found in [end(more, &["a/s/b", "a/sun"]), end("", &["a/s/b"]), end(more, &[])] {
-            assert_eq!(found, End::Shown);
-        }
+    fn joined_pages_look_like_one() {
+        let token = |text: &str| format!("<NextContinuationToken>{text}</NextContinuationToken>");
+        let first = |text: &str| format!("<MaxKeys>2</MaxKeys>{}{MORE}", token(text));
+        let mut joined = page(&first("1"), &["a/a", "a/s/b"], None);
+        joined.append(page(&format!("<MaxKeys>1</MaxKeys>{MORE}{}", token("2")), &["b"], None));
+        assert_eq!(joined.into_document(), page(&first("2"), &["a/a", "b"], None).into_document());
+    }
+
+    #[test]
+    fn a_page_says_where_the_next_starts() {
+        let position = |head: &str| {
+            let head = format!("{MORE}<EncodingType>url</EncodingType>{head}");
+            let position = page(&head, &["a/s+%26"], None).end.position();
+            position.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>()
+        };
+        assert_eq!(position("<NextMarker/>"), ["marker=a/s &"]);
+        let token = "<NextContinuationToken>a+&amp;</NextContinuationToken>";
+        assert_eq!(position(token), ["continuation-token=a+&"]);
+        let pair = "<NextKeyMarker>a+b</NextKeyMarker><NextUploadIdMarker>1+</NextUploadIdMarker>";
+        assert_eq!(position(pair), ["key-marker=a b", "upload-id-marker=1+"]);
+    }
+
+    #[test]
+    fn a_page_of_hidden_entries_says_where_their_folder_ends() {
+        let skip_to = |head: &str, keys: &[&str]| page(head, keys, None).end.skip_to;
+        let encoded = "<EncodingType>url</EncodingType>";
+        assert_eq!(skip_to(MORE, &["a/s/b/c"]).unwrap(), "a/s/\u{10ffff}");
+        assert_eq!(skip_to(encoded, &["a/s+%26/b"]).unwrap(), "a/s &/\u{10ffff}");
+        assert_eq!(skip_to(MORE, &["a/s.json"]).unwrap(), "a/s.json");
+        assert_eq!(skip_to(MORE, &["a/sun", "a/sz/c"]).or(skip_to(MORE, &[])), None);
     }
 
     #[test]
     fn a_page_follows_a_key_in_the_order_of_bytes_or_of_folders() {
-        let follows = |head: &str, keys: &[&str]| page(head, keys, Some("b/z")).follows;
+        let follows = |head: &str, keys: &[&str]| page(head, keys, Some("b/z")).end.follows;
         let start = "<StartAfter>b/z</StartAfter>";
         assert!(follows("", &["b0", "c"]) && follows(start, &["b-old/a", "c"]));
         assert!(!follows("", &["b-old/a", "c"]) && !follows(start, &["a", "c"]));
@@ -237,8 +323,8 @@ mod tests {
 
     #[test]
     fn a_listing_that_cannot_be_read_shows_nothing() {
-        for list in ["", "compressed", "<R><Contents><Key>a</Key>", "<R><Contents/></R>"] {
-            assert!(without(list.as_bytes(), None, |_| false).is_none(), "{list}");
+        for list in ["", "compressed", "<R/>", "<R><Contents><Key>a</Key>", "<R><Contents/></R>"] {
+            assert!(Page::parse(list.as_bytes(), None, |_| false).is_none(), "{list}");
         }
     }
 
@@ -247,8 +333,10 @@ mod tests {
         fn any_markup_is_filtered_or_refused(
             list in "\u{feff}?<R>(\u{feff}|<Contents><Key>[sa]</Key></Contents>|</?Contents>|</?Key>|<KeyCount>[0-2]</KeyCount>|<NextMarker/>|<IsTruncated>true</IsTruncated>|[<>&a]){0,6}</R>",
         ) {
-            if let Some(Page { shown, .. }) = without(list.as_bytes(), None, |key| key == "s") {
-                prop_assert!(without(&shown, None, |key| key == "s").is_some_and(|again| again.shown == shown));
+            if let Some(page) = Page::parse(list.as_bytes(), None, |key| key == "s") {
+                let (shown, document) = (page.shown, page.into_document());
+                let again = Page::parse(&document, None, |key| key == "s");
+                prop_assert_eq!(again.map(|it| (it.shown, it.end.hidden)), Some((shown, 0)));
             }
         }
     }
