@@ -1,7 +1,9 @@
 """SeaweedFS as origin: S3, and an Iceberg REST catalog over a bucket of tables."""
 
+import errno
 import json
 import pathlib
+import socket
 import sys
 
 from .endpoint import Endpoint
@@ -13,6 +15,8 @@ TABLE_BUCKET = "lakehouse"
 OBJECT_BUCKET = "objects"
 READER_ACCESS_KEY = "origin-reader"
 CATALOG_READY_LINE = "All enabled components are running"
+# Its maintenance workers keep dialling the admin port plus this, whatever the option for gRPC says.
+GRPC_PORT_OFFSET = 10_000
 
 
 class Seaweed:
@@ -29,6 +33,7 @@ class Seaweed:
         known.write_text(json.dumps({"identities": [*_identities(), *identities], **(configuration or {})}))
         names = ["master", "filer", "volume", "s3", "admin"]
         ports = free_ports(2 * len(names) + 1)
+        ports[2 * names.index("admin")], self._dialled = _admin_port()
         command = [
             pathlib.Path(sys.executable).with_name("weed"),
             "mini",
@@ -65,10 +70,25 @@ class Seaweed:
         # Its data is never used again, and an orderly shutdown takes seconds.
         self._child.process.kill()
         self._child.process.wait()
+        self._dialled.close()
 
     def _is_ready(self, log, catalog_port):
         started = CATALOG_READY_LINE in log.read_text(errors="replace")
         return started and accepts(self.endpoint.port) and accepts(catalog_port)
+
+
+def _admin_port() -> tuple[int, socket.socket]:
+    """Also returns a socket that holds the port which the workers dial, so that they reach no server of a test."""
+    while True:
+        (port,), dialled = free_ports(1), socket.socket()
+        try:
+            dialled.bind(("127.0.0.1", port + GRPC_PORT_OFFSET))
+        except OSError as error:
+            dialled.close()
+            if error.errno != errno.EADDRINUSE:
+                raise
+        else:
+            return port, dialled
 
 
 def _identities():
