@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import html
 import itertools
 
 import pytest
@@ -14,7 +15,7 @@ from lakehouse.scoped import Scoped
 
 BUCKET, TWIN = "with-system-objects", "without-system-objects"
 READER = {"access_key": "reader", "secret_key": "a secret of sufficient length", "mode": "read_only"}
-ORDINARY = ["a", "b/c", "team/_nilas.txt", "team/a b+c", "team/tables/nilas_system/a", "team/tables/shop/a", "z"]
+ORDINARY = ["a", "b/c", "team/_nilas.txt", "team/a b&c", "team/tables/nilas_system/a", "team/tables/shop/a", "z"]
 SYSTEM = [f"team/{folder}/secret{number}" for folder in ("_nilas/code", "_nilas/x", "tables/nilas_sys/logs") for number in range(3)]
 STARTS = ["", "b/c", "team/_nilas/code/secret0", "team/_nilas/x/secret2", "team/tables/nilas_sys/a"]
 
@@ -63,7 +64,7 @@ def test_pages_do_not_depend_on_system_objects(reader, operation, parameter):
 def test_a_token_that_names_the_next_object_is_replaced(can_start_after, tmp_path):
     """Azure's tokens are such. An origin that refuses `start-after` has opaque ones, as S3's directory buckets do."""
     keys = sorted(ORDINARY + SYSTEM)
-    tokens = {key: key.replace(" ", "-") if can_start_after else str(number) for number, key in enumerate(keys)}
+    tokens = {key: key.replace("&", "-") if can_start_after else str(number) for number, key in enumerate(keys)}
 
     def respond(request):
         if "start-after" in request.query and not can_start_after:
@@ -71,7 +72,7 @@ def test_a_token_that_names_the_next_object_is_replaced(can_start_after, tmp_pat
         first = next((key for key in keys if tokens[key] == request.query.get("continuation-token")), "")
         rest = [key for key in keys if key >= first and key > request.query.get("start-after", "")]
         size = int(request.query.get("max-keys", 1000))
-        fields = "".join(f"<Contents><Key>{key}</Key></Contents>" for key in rest[:size])
+        fields = "".join(f"<Contents><Key>{html.escape(key)}</Key></Contents>" for key in rest[:size])
         if rest[size:]:
             fields += f"<NextContinuationToken>{tokens[rest[size]]}</NextContinuationToken>"
         return 200, {}, f"<ListBucketResult><IsTruncated>{str(len(rest) > size).lower()}</IsTruncated>{fields}</ListBucketResult>".encode()

@@ -32,6 +32,13 @@ struct Marker {
     parameter: &'static str,
 }
 
+impl Marker {
+    /// The others are never URL-encoded.
+    fn is_name(self) -> bool {
+        [KEY, VERSIONED_KEY].contains(&self)
+    }
+}
+
 struct Element<'a> {
     name: Vec<u8>,
     content: &'a [u8],
@@ -95,7 +102,7 @@ impl Page {
         page.end.is_truncated = is(b"IsTruncated", b"true");
         page.end.is_encoded = is(b"EncodingType", b"url");
         page.end.follows = true;
-        let (mut last_key, mut last_hidden) = (None, None);
+        let (mut keys, mut last_hidden) = (Vec::new(), None);
         for child in &children {
             let (kind, xml) = (child.name.as_slice(), &root.content[child.outer.clone()]);
             if !ENTRIES.contains(&kind) {
@@ -104,7 +111,9 @@ impl Page {
                 }
                 continue;
             }
-            let written = text(*last_key.insert(key_of(child)?));
+            let key = key_of(child)?;
+            keys.push(key);
+            let written = text(key);
             // The name may be URL-encoded, even if the page does not say so.
             let hides =
                 is_hidden(&written) || query::decode(&written).is_ok_and(|it| is_hidden(&it));
@@ -124,10 +133,13 @@ impl Page {
             last_hidden.filter(|_| page.shown == 0).map(|name| end_of_folder(&name, is_hidden));
         if page.end.is_truncated {
             let given = MARKERS.iter().filter_map(|it| Some((*it, field(it.element.as_bytes())?)));
-            page.end.markers = given.map(|(marker, xml)| (marker, xml.to_vec())).collect();
+            for (marker, xml) in given {
+                let xml = if marker.is_name() { page.end.as_listed(xml, &keys) } else { xml };
+                page.end.markers.push((marker, xml.to_vec()));
+            }
             // Without a marker, ListObjects goes on after the last key.
             if page.end.markers.is_empty() {
-                page.end.markers.extend(last_key.map(|key| (KEY, key.to_vec())));
+                page.end.markers.extend(keys.last().map(|key| (KEY, key.to_vec())));
             }
         }
         Some(page)
@@ -164,8 +176,8 @@ impl End {
     /// The parameters of a request for the next page.
     pub(super) fn position(&self) -> Vec<(&'static str, String)> {
         let parameter = |(marker, content): &(Marker, Vec<u8>)| {
-            let is_name = [KEY, VERSIONED_KEY].contains(marker);
-            (marker.parameter, if is_name { self.decoded(text(content)) } else { text(content) })
+            let value = text(content);
+            (marker.parameter, if marker.is_name() { self.decoded(value) } else { value })
         };
         self.markers.iter().map(parameter).collect()
     }
@@ -178,6 +190,12 @@ impl End {
     /// `token` must need no escaping.
     pub(super) fn replace_token(&mut self, token: String) {
         self.markers = vec![(TOKEN, token.into_bytes())];
+    }
+
+    /// A marker that names one of the `keys`, written as that is. SeaweedFS does not URL-encode its markers.
+    fn as_listed<'a>(&self, marker: &'a [u8], keys: &[&'a [u8]]) -> &'a [u8] {
+        let is_named = |key: &&[u8]| self.decoded(text(key)) == text(marker);
+        keys.iter().copied().rfind(|key| *key == marker || is_named(key)).unwrap_or(marker)
     }
 
     fn decoded(&self, name: String) -> String {
@@ -297,6 +315,8 @@ mod tests {
             position.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>()
         };
         assert_eq!(position("<NextMarker/>"), ["marker=a/s &"]);
+        let head = format!("{MORE}<EncodingType>url</EncodingType><NextMarker>a+</NextMarker>");
+        assert_eq!(page(&head, &["a%2B"], None).end.position(), [("marker", "a+".to_owned())]);
         let token = "<NextContinuationToken>a+&amp;</NextContinuationToken>";
         assert_eq!(position(token), ["continuation-token=a+&"]);
         let pair = "<NextKeyMarker>a+b</NextKeyMarker><NextUploadIdMarker>1+</NextUploadIdMarker>";
