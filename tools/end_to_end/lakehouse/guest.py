@@ -162,9 +162,7 @@ class Guest:
         return image
 
     def _command_line(self) -> list[object]:
-        firmware = self._tools.root / "usr/share"
-        command: list[object] = ["nice", "-n", 10, *self._tools.command("qemu-system-x86_64")]
-        command += ["-L", firmware / "qemu", "-L", firmware / "seabios", "-nodefaults", "-no-reboot", "-display", "none"]
+        command: list[object] = ["nice", "-n", 10, *self._tools.qemu(), "-nodefaults", "-no-reboot", "-display", "none"]
         command += ["-accel", "tcg", "-machine", "q35", *self._processors_and_memory()]
         command += ["-kernel", self._kernel_image(), "-initrd", self.folder / "initramfs.cpio"]
         command += ["-append", self.KERNEL_ARGUMENTS]

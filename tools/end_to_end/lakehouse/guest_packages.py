@@ -39,6 +39,11 @@ class Tools:
         modules = self.root / LIBRARY_FOLDERS[0] / "qemu"
         return ["env", f"LD_LIBRARY_PATH={libraries}", f"QEMU_MODULE_DIR={modules}", str(self.program(name))]
 
+    def qemu(self) -> list[str]:
+        """The same for QEMU, with its firmware."""
+        firmware = self.root / "usr/share"
+        return [*self.command("qemu-system-x86_64"), "-L", str(firmware / "qemu"), "-L", str(firmware / "seabios")]
+
 
 def tools() -> Tools:
     folder = ROOT / "tools"

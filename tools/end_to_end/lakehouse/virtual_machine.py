@@ -6,6 +6,7 @@ The processor is emulated, which needs no KVM. The guest has no network.
 import pathlib
 import subprocess
 
+from . import guest_packages
 from .deployment import output, tool
 
 PACKAGES = "linux-image-cloud-amd64 systemd"
@@ -28,7 +29,7 @@ def run(root: pathlib.Path, script: str) -> None:
     (root / "script.sh").write_text(script)
     (root / "etc/systemd/system/script.service").write_text(UNIT)
     disk = root.with_suffix(".ext4")
-    command = [tool("qemu-system-x86_64", "qemu-system-x86"), "-accel", "tcg", "-smp", 2, "-m", "4G", "-nodefaults", "-no-reboot"]
+    command: list[object] = [*guest_packages.tools().qemu(), "-accel", "tcg", "-smp", 2, "-m", "4G", "-nodefaults", "-no-reboot"]
     command += ["-display", "none", "-serial", "stdio", "-drive", f"file={disk},format=raw,if=virtio,cache=unsafe"]
     command += ["-kernel", root / "vmlinuz", "-initrd", root / "initrd.img", "-append", KERNEL_ARGUMENTS]
     try:
