@@ -30,7 +30,8 @@ until nilas sql 'SELECT * FROM shop.coffee'; do sleep 0.5; done
 mkdir worker
 printf 'name = "hello"\nkind = "worker"\nmain = "main"\nattempts = 1\n' >worker/deployment.toml
 printf '#!/bin/sh\ntest ! -e /etc/nilas/nilas.toml\n' >worker/main && chmod +x worker/main
-nilas deploy worker
+# On a slow emulator, the first start of Postgres outlasts a request.
+until nilas deploy worker; do sleep 1; done
 nilas run hello --wait
 nilas db create app --cpu 1.5
 psql "$(nilas db url app)" -c 'CREATE TABLE kept AS SELECT 7'
