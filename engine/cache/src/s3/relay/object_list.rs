@@ -216,7 +216,7 @@ pub(super) fn end_of_folder(name: &str, is_hidden: impl Fn(&str) -> bool) -> Str
     folder.map_or_else(|| name.to_owned(), |folder| format!("{folder}{}", char::MAX))
 }
 
-/// SeaweedFS lists folder by folder, so `a/b` before `a-b`. That order is believed only if the page states its start.
+/// SeaweedFS lists folder by folder, so `a/b` before `a-b`. That order is trusted only if the page states its start.
 fn is_after(name: &str, key: &str, has_start: bool) -> bool {
     name > key || (has_start && name.split('/').gt(key.split('/')))
 }
