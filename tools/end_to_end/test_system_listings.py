@@ -6,6 +6,7 @@ import html
 import itertools
 
 import pytest
+from botocore.exceptions import ClientError
 
 from lakehouse import origins
 from lakehouse.endpoint import Endpoint
@@ -58,6 +59,18 @@ def test_pages_do_not_depend_on_system_objects(reader, operation, parameter):
     listings = [{parameter: start} for start in STARTS] + [{"Prefix": prefix, "Delimiter": "/"} for prefix in ("team/", "team/tables/")]
     for options, size in itertools.product(listings, (1, 2, 3, 1000)):
         assert pages(reader, operation, BUCKET, size, **options) == pages(reader, operation, TWIN, size, **options), (options, size)
+
+
+def test_only_tokens_of_the_same_listing_are_accepted(reader):
+    """A directory's tokens are keys in base64, and SeaweedFS's are plain keys."""
+    token = reader.list_objects_v2(Bucket=BUCKET, MaxKeys=1)["NextContinuationToken"]
+    page = reader.list_objects_v2(Bucket=BUCKET, MaxKeys=1, ContinuationToken=token)
+    assert ([it["Key"] for it in page["Contents"]], page["ContinuationToken"]) == (["b/c"], token)
+    of_twin = reader.list_objects_v2(Bucket=TWIN, MaxKeys=1)["NextContinuationToken"]
+    forged = [SYSTEM[0], base64.urlsafe_b64encode(SYSTEM[0].encode()).decode().rstrip("="), of_twin, token[:-8]]
+    for options in [{"ContinuationToken": it} for it in forged] + [{"ContinuationToken": token, "Prefix": "team/"}]:
+        with pytest.raises(ClientError, match="InvalidArgument.*Start the listing again"):
+            reader.list_objects_v2(Bucket=BUCKET, **options)
 
 
 @pytest.mark.parametrize("can_start_after", [True, False])

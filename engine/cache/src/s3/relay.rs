@@ -11,6 +11,7 @@ mod list_filter;
 mod location;
 mod object_list;
 mod object_pages;
+mod page_start;
 mod pass;
 mod settle;
 mod touched;
@@ -102,9 +103,12 @@ async fn relay_with(
         Err(error) => return refused(shard, client, request, error).await,
     };
     let Admitted { touched, rewrite, memory } = admitted;
-    if let Err(error) = touched::authorise(request, &touched) {
-        return refused(shard, client, request, UploadError::Check(error)).await;
-    }
+    let start = match touched::authorise(request, &touched)
+        .and_then(|()| page_start::for_origin(shard, request))
+    {
+        Ok(start) => start,
+        Err(error) => return refused(shard, client, request, UploadError::Check(error)).await,
+    };
     let mut capture = Capture::of(shard, request, upload.as_ref());
     let write = Write { id: WriteId(request.id.0), touched };
     let began = match begin(shard, &write).await {
@@ -112,7 +116,7 @@ async fn relay_with(
         Err(error) => return refused(shard, client, request, error.into()).await,
     };
     shard.counters.charge_request();
-    let mut asked = forward::origin_request(request, body);
+    let mut asked = forward::origin_request(request, body, &start);
     let awaited = await_origin(request, &mut asked);
     let file = rewrite.and_then(|rewrite| rewrite.take_place(&mut asked));
     let sending = upload.map(|upload| Sending { upload, file, capture: &mut capture });
@@ -127,7 +131,7 @@ async fn relay_with(
     learn_part(shard, request, &outcome);
     let mut list_room = list_filter::ListRoom::new(memory);
     let outcome = outcome
-        .map_answer(|answer| list_filter::shorten(shard, request, answer, &mut list_room))
+        .map_answer(|answer| list_filter::shorten(shard, request, &start, answer, &mut list_room))
         .await;
     match outcome {
         Outcome::Answered(Ok(answer)) => {

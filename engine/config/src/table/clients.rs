@@ -46,9 +46,9 @@ section! {
         credentials_file: Option<PathBuf> = key(Kind::Path, None,
             "A file with more [[credentials]], read again when it changes; see `nilas credential`.");
         session_secret | session_secret_file: Option<Secret> = key(Kind::Secret, None,
-            "The secret that protects the catalog proxy's session credentials: 32 or more random characters, the same on \
-             all nodes behind one endpoint. If unset, it is derived from the cluster secret; without a cluster, a \
-             restart ends all sessions. Scoped credentials and databases' passwords need it to be set.");
+            "The secret that protects the catalog proxy's session credentials, and the continuation tokens of listings around \
+             system objects: 32 or more random characters, the same on all nodes behind one endpoint. If unset, it is derived \
+             from the cluster secret; without a cluster, a restart ends those sessions and listings. Scoped credentials and databases' passwords need it to be set.");
         exchange: bool = key(Kind::Boolean, Some("false"),
             "s3: whether `nilas session` may exchange a key that the origin accepts for session credentials. Needs \
              auth.session_secret.");

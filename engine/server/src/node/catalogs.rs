@@ -55,6 +55,7 @@ impl Node {
             (None, Some(service)) => service.issuer.clone(),
             (secret, _) => SessionIssuer::new(secret).map_err(StartError::Randomness)?,
         };
+        plan.access().issue_page_tokens_with(issuer.clone());
         // With a configured secret, the query process issues sessions too.
         let is_shared = config.auth.session_secret.is_some();
         if is_shared || config.catalogs.iter().any(|catalog| catalog.issues_sessions()) {

@@ -26,6 +26,7 @@ struct Shared {
     edition: AtomicU64,
     roster: RwLock<Arc<Roster>>,
     issuer: OnceLock<SessionIssuer>,
+    page_issuer: OnceLock<SessionIssuer>,
     exchanges_keys: AtomicBool,
 }
 
@@ -43,14 +44,19 @@ impl AccessDoor {
     /// A door with its first roster.
     pub fn new(roster: Roster) -> AccessDoor {
         let roster = RwLock::new(Arc::new(roster));
-        let (edition, issuer) = (AtomicU64::new(0), OnceLock::new());
+        let (edition, issuer, page_issuer) = (AtomicU64::new(0), OnceLock::new(), OnceLock::new());
         let exchanges_keys = AtomicBool::new(false);
-        AccessDoor(Arc::new(Shared { edition, roster, issuer, exchanges_keys }))
+        AccessDoor(Arc::new(Shared { edition, roster, issuer, page_issuer, exchanges_keys }))
     }
 
     /// Accepts this issuer's session credentials from now on. Called once at most.
     pub fn trust(&self, issuer: SessionIssuer) {
         assert!(self.0.issuer.set(issuer).is_ok(), "a node has one issuer");
+    }
+
+    /// Sets the issuer of continuation tokens, which a node needs even if it accepts no sessions. Called once at most.
+    pub fn issue_page_tokens_with(&self, issuer: SessionIssuer) {
+        assert!(self.0.page_issuer.set(issuer).is_ok(), "a node has one issuer");
     }
 
     /// Lets clients exchange their keys of the origin for the issuer's session credentials.
@@ -122,6 +128,11 @@ impl AccessView {
     /// The issuer, if clients may exchange their keys for its sessions.
     pub fn exchange_issuer(&self) -> Option<&SessionIssuer> {
         self.door.0.issuer.get().filter(|_| self.door.0.exchanges_keys.load(Ordering::Acquire))
+    }
+
+    /// The issuer of continuation tokens, once the node has started.
+    pub fn page_issuer(&self) -> Option<&SessionIssuer> {
+        self.door.0.page_issuer.get()
     }
 
     /// The signer with these terms; `None` if only the origin knows its identity.

@@ -1,7 +1,7 @@
 //! Session credentials: what the catalog proxy returns in place of a vended key. The session token is the vended key,
 //! its scope and its expiry under authenticated encryption, so the node stores nothing. The origin is asked with the
 //! vended key and never with the node's own: a session cannot do more than the key it wraps.
-//! The tokens of scoped credentials (`scoped`) are sealed in the same way, but wrap no key.
+//! The tokens of scoped credentials (`scoped`) and of listings are sealed in the same way, but wrap no key.
 
 use std::borrow::Cow;
 use std::io;
@@ -25,6 +25,9 @@ use super::{AccessDoor, Grant, Mode, Roster, Scope, ScopeError, ScopedSession, i
 
 /// Marks a session token as ours, and versions its format.
 const TOKEN_PREFIX: &str = "nilas1.";
+const PAGE_TOKEN_PREFIX: &str = "nilas-page-1.";
+/// A continuation token is padded to a multiple of this, since its length may be that of a hidden name.
+const PAGE_TOKEN_STEP_BYTES: usize = 512;
 /// Bytes of tokens whose decrypted form one shard keeps.
 const CACHED_TOKEN_BYTES_MAX: usize = 512 << 10;
 const UNKNOWN_TOKEN: &str = "This session token was not issued by this node since it started. \
@@ -132,6 +135,19 @@ impl SessionIssuer {
         }
     }
 
+    /// Hides an origin's continuation token from a client. `listing` names what is listed.
+    pub fn seal_page_token(&self, listing: &str, token: &str) -> String {
+        let mut content = serde_json::to_vec(token).expect("a string");
+        content.resize(content.len().next_multiple_of(PAGE_TOKEN_STEP_BYTES), b' ');
+        self.keys()[0].for_listing(listing).seal_token(PAGE_TOKEN_PREFIX, content).1
+    }
+
+    /// The origin's token, if `sealed` was issued for this listing.
+    pub fn open_page_token(&self, listing: &str, sealed: &str) -> Option<String> {
+        let open = |key: &SessionKey| key.for_listing(listing).unseal(PAGE_TOKEN_PREFIX, sealed);
+        serde_json::from_slice(&self.keys().iter().find_map(open)?.1).ok()
+    }
+
     fn with_keys(keys: Vec<SessionKey>) -> SessionIssuer {
         SessionIssuer(Arc::new(Keys { accepted: RwLock::new(keys), rotations: AtomicU64::new(0) }))
     }
@@ -166,13 +182,21 @@ impl SessionKey {
         SessionKey::new(&self.derive("scoped", b"1"))
     }
 
-    fn seal(&self, prefix: &str, mut content: Vec<u8>) -> SigningKey {
+    fn for_listing(&self, listing: &str) -> SessionKey {
+        SessionKey::new(&self.derive("listing", listing.as_bytes()))
+    }
+
+    fn seal(&self, prefix: &str, content: Vec<u8>) -> SigningKey {
+        let (id, token) = self.seal_token(prefix, content);
+        let (access_key, secret_key) = self.key_pair(&id);
+        SigningKey { access_key, secret_key, session_token: Some(token) }
+    }
+
+    fn seal_token(&self, prefix: &str, mut content: Vec<u8>) -> (SessionId, String) {
         let id = self.derive("id", &content);
         let (cipher, nonce) = self.cipher(&id);
         cipher.seal_in_place_append_tag(nonce, Aad::empty(), &mut content).expect("it is short");
-        let token = format!("{prefix}{}", URL_SAFE_NO_PAD.encode([&id[..], &content].concat()));
-        let (access_key, secret_key) = self.key_pair(&id);
-        SigningKey { access_key, secret_key, session_token: Some(token) }
+        (id, format!("{prefix}{}", URL_SAFE_NO_PAD.encode([&id[..], &content].concat())))
     }
 
     fn unseal(&self, prefix: &str, token: &str) -> Option<(SessionId, Vec<u8>)> {

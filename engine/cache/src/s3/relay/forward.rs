@@ -5,7 +5,8 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use nilas_net::hop::{connection_names, is_body_framing, is_client_auth, is_hop_by_hop};
 use nilas_origin::{OriginRequest, RequestBody};
 
-use super::{list_filter, object_pages};
+use super::list_filter;
+use super::page_start::{self, Parameters};
 use crate::s3::request::Request;
 
 /// The only headers that the node signs and forwards for an anonymous reader of a public bucket.
@@ -20,7 +21,12 @@ const PUBLIC_HEADERS: [&str; 8] = [
     "x-amz-checksum-mode",
 ];
 
-pub(super) fn origin_request(request: &Request<'_>, body: RequestBody) -> OriginRequest {
+/// Unless it is empty, `start` replaces the position of a listing.
+pub(super) fn origin_request(
+    request: &Request<'_>,
+    body: RequestBody,
+    start: &Parameters,
+) -> OriginRequest {
     let mut path = Vec::new();
     request.target.path_style(&mut path);
     let keeps_proof = request.sender.grant.signer.keeps_proof();
@@ -33,8 +39,10 @@ pub(super) fn origin_request(request: &Request<'_>, body: RequestBody) -> Origin
     // Some origins treat `;` as `&`, and would find parameters that the node has not authorised.
     let mut query_raw = if keeps_proof { text(query) } else { text(query).replace(';', "%3B") };
     let mut headers = end_to_end_headers(request, keeps_proof);
+    if !start.is_empty() {
+        query_raw = page_start::moved(&query_raw, start);
+    }
     if !keeps_proof && list_filter::hides_objects(request) {
-        query_raw = object_pages::with_real_start(request, &query_raw).unwrap_or(query_raw);
         // The node cannot filter a compressed listing.
         headers.remove(http::header::ACCEPT_ENCODING);
     }

@@ -12,6 +12,7 @@ use nilas_origin::{
 use nilas_service::access::lists;
 
 use super::object_pages::Pager;
+use super::page_start::Parameters;
 use super::{LISTING_BYTES, bucket_list, forward};
 use crate::s3::buffers::{self, Reserved};
 use crate::s3::request::Request;
@@ -74,6 +75,7 @@ pub(super) fn hides_objects(request: &Request<'_>) -> bool {
 pub(super) async fn shorten(
     shard: &Rc<Shard>,
     request: &Request<'_>,
+    start: &Parameters,
     answer: OriginAnswer,
     room: &mut ListRoom,
 ) -> OriginResult {
@@ -83,7 +85,7 @@ pub(super) async fn shorten(
     if !hides_buckets && !hides_objects(request) {
         return Ok(answer);
     }
-    let asked = || forward::origin_request(request, RequestBody::Empty);
+    let asked = || forward::origin_request(request, RequestBody::Empty, start);
     let (mut headers, list) = match receive(shard, asked, answer, room).await? {
         Received::Page(headers, list) => (headers, list),
         Received::Other(answer) => return Ok(answer),

@@ -14,6 +14,7 @@ const ENTRIES: [&[u8]; 5] =
     [b"Contents", b"CommonPrefixes", b"Version", b"DeleteMarker", b"Upload"];
 /// The children that repeat where the request has asked the listing to start.
 const STARTS: [&[u8]; 3] = [b"StartAfter", b"Marker", b"KeyMarker"];
+const START_TOKEN: &str = "ContinuationToken";
 const TOKEN: Marker = Marker { element: "NextContinuationToken", parameter: "continuation-token" };
 const KEY: Marker = Marker { element: "NextMarker", parameter: "marker" };
 const VERSIONED_KEY: Marker = Marker { element: "NextKeyMarker", parameter: "key-marker" };
@@ -58,6 +59,8 @@ pub(super) struct Page {
     /// The end tag of the root.
     tail: Vec<u8>,
     has_count: bool,
+    /// The continuation token of the request, if the origin repeats it.
+    start_token: Option<Vec<u8>>,
     /// How many entries the client may see.
     pub shown: usize,
     pub end: End,
@@ -97,6 +100,7 @@ impl Page {
             head: list[..root.inner.start].to_vec(),
             tail: list[root.inner.end..root.outer.end].to_vec(),
             has_count: field(b"KeyCount").is_some(),
+            start_token: field(START_TOKEN.as_bytes()).map(<[u8]>::to_vec),
             ..Page::default()
         };
         page.end.is_truncated = is(b"IsTruncated", b"true");
@@ -106,7 +110,8 @@ impl Page {
         for child in &children {
             let (kind, xml) = (child.name.as_slice(), &root.content[child.outer.clone()]);
             if !ENTRIES.contains(&kind) {
-                if !kind.starts_with(b"Next") && kind != b"IsTruncated" && kind != b"KeyCount" {
+                let rewritten = [&b"IsTruncated"[..], b"KeyCount", START_TOKEN.as_bytes()];
+                if !kind.starts_with(b"Next") && !rewritten.contains(&kind) {
                     page.head.extend_from_slice(xml);
                 }
                 continue;
@@ -153,6 +158,15 @@ impl Page {
         self.end = next.end;
     }
 
+    /// Replaces each continuation token. The new ones must need no escaping.
+    pub(super) fn replace_tokens(&mut self, replace: impl Fn(&str) -> String) {
+        let markers = self.end.markers.iter_mut();
+        let next = markers.filter(|(marker, _)| *marker == TOKEN).map(|(_, token)| token);
+        for token in next.chain(&mut self.start_token) {
+            *token = replace(&text(token)).into_bytes();
+        }
+    }
+
     pub(super) fn into_document(self) -> Vec<u8> {
         let mut xml = self.head;
         let mut put = |name: &str, content: &[u8]| {
@@ -160,6 +174,9 @@ impl Page {
             xml.extend_from_slice(content);
             xml.extend_from_slice(format!("</{name}>").as_bytes());
         };
+        if let Some(token) = &self.start_token {
+            put(START_TOKEN, token);
+        }
         if self.has_count {
             put("KeyCount", self.shown.to_string().as_bytes());
         }
@@ -185,11 +202,6 @@ impl End {
     /// Whether the listing goes on with a continuation token, instead of the name of the last entry.
     pub(super) fn has_token(&self) -> bool {
         self.markers.iter().any(|(marker, _)| *marker == TOKEN)
-    }
-
-    /// `token` must need no escaping.
-    pub(super) fn replace_token(&mut self, token: String) {
-        self.markers = vec![(TOKEN, token.into_bytes())];
     }
 
     /// A marker that names one of the `keys`, written as that is. SeaweedFS does not URL-encode its markers.
