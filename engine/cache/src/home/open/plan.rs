@@ -262,7 +262,9 @@ fn request_range(
             // Extend the suffix so that it includes a sector border at or before the first wanted byte.
             return Some(Some(SingleRange::Last { length: length + sector_bytes - 1 }));
         }
-        SingleRange::Last { .. } => return None,
+        SingleRange::Last { .. } => {
+            return Some(Some(SingleRange::Last { length: FIRST_BODY_BYTES_MAX }));
+        }
         SingleRange::From { first } => (first, u64::MAX),
         SingleRange::FromTo { first, last } => (first, last.saturating_add(1)),
     };

@@ -31,6 +31,12 @@ pub fn has_room_ahead(usage: &Usage, bytes: u64) -> bool {
     bytes <= room_ahead(usage)
 }
 
+/// Whether a store has room for `bytes` more of a part whose start a reader waits for. That may take half as much again
+/// as read-ahead, so that parts stay whole while read-ahead has used up its room.
+pub(super) fn has_room_for_awaited_part(usage: &Usage, bytes: u64) -> bool {
+    usage.in_flight_bytes + bytes <= usage.budget_bytes / AHEAD_DIVISOR * 3 / 2
+}
+
 /// How much more read-ahead the node takes, if all shards are as busy as this one.
 pub(crate) fn room_bytes(shard: &Shard, class: StoreClass) -> u64 {
     room_ahead(&shard.owner.stores.borrow_mut().of(class).usage())

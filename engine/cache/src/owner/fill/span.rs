@@ -14,7 +14,7 @@ use nilas_shards::protection::Protection;
 use nilas_shards::store::{BlockId, FillPermit};
 use tokio::sync::oneshot;
 
-use super::ahead::{begin_ahead, has_room_ahead, prepare_part};
+use super::ahead::{begin_ahead, has_room_ahead, has_room_for_awaited_part, prepare_part};
 use super::schedule::class_of;
 use super::wait_queue::Lack;
 use super::{adopt, fetch_and_end, missing, permit};
@@ -181,11 +181,12 @@ pub(crate) fn serve_offer(shard: &Rc<Shard>, offer: &mut AdoptCall, leader: Opti
     let want = offer.want.clone();
     let usage = shard.owner.stores.borrow_mut().of(want.class).usage();
     shard.sources.fills.add_reader(&want);
+    let has_room = if leader.is_some() { has_room_ahead } else { has_room_for_awaited_part };
     let mut adopted = None;
     if let Some(run) = run_to_fetch(shard, &want)
         && run.start == want.range.start
         && !shard.owner.lines.borrow().has(want.class, Lack::Fill)
-        && has_room_ahead(&usage, want.range.len())
+        && has_room(&usage, want.range.len())
         && let Some(permit) = reserve(shard, &want, run)
     {
         offer.want.range = run;

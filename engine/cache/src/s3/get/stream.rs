@@ -419,7 +419,8 @@ impl<'a> Stream<'a> {
             parts = parts.within(wanted.start, room_end.min(block_end + self.window_bytes()));
         }
         self.ahead_end = parts.rest().end;
-        if range.start == wanted.start {
+        // Bytes that are leased already need no read, which could carry the overhang.
+        if range.start == wanted.start && self.leased.is_empty() {
             return ahead::prepare_after(self.shard, want, parts);
         }
         ahead::prepare_parts(self.shard, want, parts);
