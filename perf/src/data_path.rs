@@ -75,7 +75,7 @@ impl From<PathCase> for &'static str {
     }
 }
 
-const MISS: PathCase = PathCase::new("miss-1m", Tier::Origin, MIB, 1.2);
+const MISS: PathCase = PathCase::new("miss-1m", Tier::Origin, MIB, 0.9);
 
 impl PathCase {
     pub(crate) const ALL: [PathCase; 11] = [

@@ -18,11 +18,12 @@ use crate::server::{NodeOrigin, NodePlan, Server, build_node, object_folder};
 use crate::workload::Workload;
 
 /// Name, workload as flags of `load`, connections, pace.
-const CASES: [(&str, &str, usize, Pace); 9] = [
+const CASES: [(&str, &str, usize, Pace); 10] = [
     ("get-4k-c16", "--size 4KiB", 16, Pace::Saturate),
     ("get-4k-c64", "--size 4KiB", 64, Pace::Saturate),
     ("get-64k-c16", "--size 64KiB", 16, Pace::Saturate),
     ("get-1m-c16", "--size 1MiB", 16, Pace::Saturate),
+    ("get-1m-c1", "--size 1MiB", 1, Pace::Saturate),
     ("head-c16", "--size 4KiB --mix head", 16, Pace::Saturate),
     ("get-64k-5000rps", "--size 64KiB", 16, Pace::Constant(5000.0)),
     (

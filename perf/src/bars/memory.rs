@@ -15,8 +15,12 @@ use crate::server::{NodePlan, Server, owner_header, start_nginx, start_node, sta
 use crate::statistic::median;
 use crate::testbed::{Testbed, shuffled};
 
-/// The node's CPU time a request divided by nginx's, at most.
-const WARM_AIMS: [(&str, f64); 2] = [("get-4k-c64", 0.65), ("head-c16", 1.0)];
+/// For each case, a figure of the node and its highest ratio to nginx's.
+const WARM_AIMS: [(&str, &str, Metric, f64); 3] = [
+    ("get-4k-c64", "cpu", Metric::CpuUs, 0.65),
+    ("head-c16", "cpu", Metric::CpuUs, 0.8),
+    ("get-1m-c1", "p99", Metric::P99Us, 1.0),
+];
 
 /// An admin round is so many times `--duration-ms`.
 const ADMIN_DURATIONS: u32 = 2;
@@ -40,12 +44,12 @@ impl Bars<'_> {
     }
 
     pub(super) fn warm(&mut self) -> Result<()> {
-        let (testbed, plan) = self.testbed(&WARM_AIMS.map(|(case, _)| case))?;
+        let (testbed, plan) = self.testbed(&WARM_AIMS.map(|(case, ..)| case))?;
         let nginx = || start_nginx(testbed.root(), &plan.cores);
         testbed.interleave(&mut self.run, &[&|| start_node(&plan), &nginx])?;
-        for (case, aim) in WARM_AIMS {
-            let ratio = self.run.ratio(case, [NILAS, NGINX], Metric::CpuUs);
-            self.aim(&format!("warm/{case}/cpu-vs-nginx"), ratio, f64::le, aim);
+        for (case, figure, metric, aim) in WARM_AIMS {
+            let ratio = self.run.ratio(case, [NILAS, NGINX], metric);
+            self.aim(&format!("warm/{case}/{figure}-vs-nginx"), ratio, f64::le, aim);
         }
         Ok(())
     }
