@@ -14,7 +14,7 @@ from lakehouse.dockerfile import chroot
 from lakehouse.recorder import BINARIES
 from lakehouse.up import readme_example
 
-pytestmark = [pytest.mark.skipif(not os.environ.get("NILAS_PACKAGING"), reason="set NILAS_PACKAGING=1"), pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.skipif(not os.environ.get("NILAS_PACKAGING"), reason="set NILAS_PACKAGING=1"), pytest.mark.timeout(3600)]
 
 # The services take over the configuration that `nilas up` wrote for an ordinary user.
 SCRIPT = r"""

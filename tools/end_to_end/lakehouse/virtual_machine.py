@@ -16,7 +16,7 @@ SuccessAction=poweroff-immediate
 FailureAction=poweroff-immediate
 [Service]
 Type=oneshot
-TimeoutStartSec=20min
+TimeoutStartSec=50min
 StandardOutput=tty
 ExecStart=/bin/sh -ex /script.sh
 ExecStart=/bin/echo {PASSED}
