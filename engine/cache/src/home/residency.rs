@@ -67,7 +67,12 @@ pub(crate) async fn holds(shard: &Shard, name: Arc<ObjectName>, range: RangeForm
         Resolved::Slice(slice) => slice,
         Resolved::Whole | Resolved::Unsatisfiable | Resolved::Relay => whole(&mapping),
     };
-    covers(&ask_owners(shard, &mapping, range, ResidentScope::BothTiers).await, range)
+    is_resident(shard, &mapping, range).await
+}
+
+/// Whether all of a range of a version is in memory or on the device.
+pub(crate) async fn is_resident(shard: &Shard, mapping: &Arc<Mapping>, range: ByteRange) -> bool {
+    covers(&ask_owners(shard, mapping, range, ResidentScope::BothTiers).await, range)
 }
 
 /// `parts` are disjoint parts of `range`.

@@ -122,8 +122,9 @@ async fn cached_end(
     count: u64,
 ) -> Option<Bytes> {
     let range = ByteRange::new(mapping.length.checked_sub(count)?, mapping.length);
+    // Bytes in flight do not count: they may be the end of the response that opened the object.
     if is_followed_here(shard, &mapping.name)
-        && residency::held_end(shard, mapping, range).await < range.end
+        && !residency::is_resident(shard, mapping, range).await
     {
         return None;
     }
