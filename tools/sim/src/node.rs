@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::LazyLock;
 
-use nilas_base::{Glob, Rng, ShardId};
+use nilas_base::{Glob, Rng, Secret, ShardId};
 use nilas_block::Blocks;
 use nilas_block::nbd::NbdServer;
 use nilas_cache::cluster::Cluster;
@@ -184,6 +184,7 @@ pub(crate) fn assemble_at(
     if let Some(secret) = &placement.config.auth.session_secret {
         plan.access().trust(SessionIssuer::of_secret(secret));
     }
+    plan.access().issue_page_tokens_with(SessionIssuer::of_secret(&Secret::new("page tokens")));
     if let Some(cluster) = cluster {
         plan = plan.with_cluster(cluster.clone());
     }
