@@ -72,11 +72,17 @@ def columnar():
 
 
 @pytest.mark.parametrize(
-    ("offset", "asked"),
-    [(5 * MIB, f"bytes={5 * MIB}-"), (5 * MIB, f"bytes={5 * MIB}-{64 * MIB - 1}"), (5 * MIB, f"bytes=-{59 * MIB}"), (0, None)],
+    ("offset", "asked", "blocks"),
+    # Without a first byte, the first request is for 8 MiB: the object's first, or its last.
+    [
+        (5 * MIB, f"bytes={5 * MIB}-", 2),
+        (5 * MIB, f"bytes={5 * MIB}-{64 * MIB - 1}", 2),
+        (5 * MIB, f"bytes=-{59 * MIB}", 2 + 4),
+        (0, None, 4),
+    ],
     ids=["open", "to-the-last-byte", "suffix", "no-range"],
 )
-def test_a_reader_that_hangs_up_costs_a_few_blocks_once(start, offset, asked):
+def test_a_reader_that_hangs_up_costs_a_few_blocks_once(start, offset, asked, blocks):
     lake = start(noise())
 
     def job():
@@ -84,7 +90,7 @@ def test_a_reader_that_hangs_up_costs_a_few_blocks_once(start, offset, asked):
             with open_stream(lake.node, path, asked) as response:
                 assert response.read(MIB) == noise()[offset : offset + MIB]
 
-    assert lake.cost(job) <= HEAD_START + FILES * (2 if asked else 4) * BLOCK
+    assert lake.cost(job) <= HEAD_START + FILES * blocks * BLOCK
     assert lake.cost(job) == 0
     assert 2 * FILES * MIB * 0.8 <= sum(lake.stats()["clients"]["sent_bytes"].values()) <= 2 * FILES * MIB * 1.4
 
